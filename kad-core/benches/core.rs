@@ -7,8 +7,8 @@ use std::sync::Arc;
 use criterion::{Criterion, criterion_group, criterion_main};
 use kad_core::table::{ClosestScratch, DEFAULT_FULL_CONTACTS, RoutingTable, TableConfig};
 use kad_core::{
-    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, QueryId, ReplyId,
-    Request, Response, UnixTime,
+    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, ReplyId, Request,
+    Response, UnixTime,
 };
 
 /// SplitMix64: the same ids in every run.
@@ -34,7 +34,7 @@ fn now(micros: u64) -> Now {
     }
 }
 
-/// A machine whom 100,000 nodes have asked, each of which answered the PING that it got for that.
+/// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
 fn full(dice: &mut Dice) -> Kademlia<u32> {
     let mut machine = Kademlia::new(dice.key().to_node_id(), Arc::new(Config::default()), 1, now(0));
     let mut outbox = Outbox::new();
@@ -43,6 +43,7 @@ fn full(dice: &mut Dice) -> Kademlia<u32> {
         let (reply_to, request) = (ReplyId(n.into()), Request::Ping);
         let asked = Input::Request {
             from,
+            authenticated: true,
             read_only: false,
             reply_to,
             request,
@@ -87,7 +88,7 @@ fn closest(c: &mut Criterion) {
     });
 }
 
-/// What a table that knows everybody pays for its size: each answer and each question looks through one bucket.
+/// The cost of a full table's size: each response and each request scans one bucket.
 fn full_table(c: &mut Criterion) {
     let mut dice = Dice(4);
     let config = TableConfig::new(20, 0).full(DEFAULT_FULL_CONTACTS);
@@ -119,13 +120,12 @@ fn full_table(c: &mut Criterion) {
 fn lookup(c: &mut Criterion) {
     let mut dice = Dice(2);
     let mut machine = full(&mut dice);
-    let (mut outbox, mut query) = (Outbox::new(), 0);
+    let mut outbox = Outbox::new();
     // Each lookup is cancelled again, which costs its part of the time.
     c.bench_function("lookup started and drained", |b| {
         b.iter(|| {
-            query += 1;
-            let (query, command) = (QueryId(query), Command::FindNode { target: dice.key() });
-            machine.handle(now(1_000_000), Input::Command { query, command }, &mut outbox);
+            let command = Command::FindNode { target: dice.key() };
+            let query = machine.query(now(1_000_000), command, &mut outbox);
             while let Some(output) = outbox.pop() {
                 black_box(output);
             }
@@ -153,11 +153,12 @@ fn serve(c: &mut Criterion) {
                 ReplyId(reply),
                 Request::FindNode {
                     target: dice.key(),
-                    card: false,
+                    peer_record: false,
                 },
             );
             let asked = Input::Request {
                 from,
+                authenticated: true,
                 read_only: false,
                 reply_to,
                 request,

@@ -1,66 +1,62 @@
-//! How far this node's wall clock is off, as far as its peers can tell.
+//! Estimates from the clocks of peers how wrong the wall clock of this node is.
 //!
-//! Every PONG carries the clock of who sent it. What is remembered of a contact is the difference of its wall clock and
-//! of this node's *monotonic* clock, so a wall clock that is set back is seen at once and in full. Where it goes ahead
-//! by itself the machine may have slept, while the monotonic clock of many systems stands still: then what is
-//! remembered is worth nothing, and some contacts are PINGed to be heard again.
+//! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this node is stored, so that
+//! a change of this node's wall clock has its full effect at once. If the wall clock jumps ahead, the machine may have
+//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are PINGed again.
 //!
-//! The offset is the median over the 32 contacts that were PINGed last, of those that were in the table: as long as
-//! fewer than half of these lie, it lies between two that do not. That is not half of all contacts: strangers that may
-//! enter the table and contacts that are silent are PINGed most, so who comes often or says little is more often one of
-//! the
-//! 32. Of one site few count, so who has many addresses side by side has no more of a say.
+//! The offset is the median over the 32 contacts of the table that answered a PING last: it is between two honest ones
+//! while fewer than half of these lie. Peers that are PINGed more often, because they are new or idle, are
+//! overrepresented. Each address group has one vote.
 //!
-//! It is told, and it can only delay: records are removed when they have ended by the own clock and by those of the
-//! contacts ([`Clocks::earliest`]). A node that set its clock, or judged records, by what peers say could be talked into
-//! forgetting them.
+//! The offset is reported and can only delay the removal of records: they are removed once they have expired by the own
+//! clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could make it
+//! drop records.
 
 use alloc::vec::Vec;
 
 use crate::{Duration, Instant, NodeId, Now, UnixTime};
 
-/// Contacts that are remembered; the one that was asked longest ago makes room. Their median is as steady as that of
-/// the samples of the network's size, and costs little to find.
+/// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as that of the samples
+/// of the network size.
 const MAX_CLOCKS: usize = 32;
 
-/// Fewer say nothing: two of five may lie.
+/// The least number of clocks for an estimate: two of five may be wrong.
 const ENOUGH: usize = 5;
 
-/// Nor do fewer than so many hundredths of those that could count: of the first few that answer, most may lie by
-/// chance.
+/// The least share of the contacts that could count, in percent: most of the first few may be wrong by chance.
 const ENOUGH_OF_ALL: usize = 75;
 
-/// Contacts of one site (IPv4 /24, IPv6 /48) that count; a newer one takes the place of the oldest of them.
+/// Contacts of one address group (IPv4 /24, IPv6 /48) that count; a newer one replaces the oldest.
 const MAX_PER_SITE: usize = 1;
 
-/// An offset of more seconds than this is worth a warning. Records are refused from
-/// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; clocks that are set over a network are
-/// right to a fraction of a second.
+/// The offset in seconds that causes a warning. Records are refused from
+/// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are right to a fraction
+/// of a second.
 const WORTH_A_WARNING: u64 = 60;
 
-/// One that has been warned of has ended when it is no more than this, or it would be warned of again and again.
+/// The offset in seconds at which a warning ends, lower to prevent repeated warnings.
 const AS_GOOD_AS_NONE: u64 = 30;
 
-/// A wall clock that goes ahead of the monotonic one by more seconds than this from one input to the next was set, or
-/// the monotonic one stood still. Less changes no offset by more than what is worth a warning.
+/// If the wall clock advances by this many seconds more than the monotonic one between two inputs, it was set, or the
+/// monotonic clock stood still.
 const SLEPT: i64 = WORTH_A_WARNING.cast_signed();
 
-/// No record is removed in this time after a start, and after the wall clock went ahead by itself: a machine that has
-/// booted without a network, or the time server of a whole network, may be years ahead until it is set.
+/// No record is removed in this time after a start, and after the wall clock jumped ahead: without a network, or with a
+/// wrong time server, it may be years ahead until it is set.
 const UNTRUSTED: Duration = Duration::from_secs(3600);
 
-/// Contacts that are asked at once for their clocks where all are forgotten: the network of a machine that has just
-/// woken up may be down still, and whoever cannot be reached twice loses its place in the table.
+/// Contacts that are PINGed at once after all clocks were dropped. The network of a machine that has just resumed may
+/// still be down, and contacts that fail twice leave the table.
 const ASKED_AT_ONCE: usize = 8;
 
-/// What a contact's clock said, in 24 bytes, of which a node has up to 32.
+/// The clock of one contact, in 24 bytes.
 #[derive(Debug)]
 struct Reading {
     /// The first 64 bits of its id.
     of: u64,
     /// Zero if its address has none.
     site: u64,
-    /// Its wall clock less this node's monotonic clock, in milliseconds.
+    /// Its wall clock minus the monotonic clock of this node, in milliseconds.
     apart: i64,
 }
 
@@ -68,24 +64,24 @@ struct Reading {
 #[derive(Debug)]
 pub(crate) struct Clocks {
     readings: Vec<Reading>,
-    /// Contacts that are still to be asked, because what others said is forgotten.
+    /// Contacts to PING after all clocks were dropped.
     unasked: usize,
-    /// Since when the own clock counts, if it does not go ahead before.
+    /// From when on this node's clock is trusted.
     trusted_from: Instant,
     warned: bool,
 }
 
-/// What has changed.
+/// A change to report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// The clock is off by so many seconds.
+    /// The clock is wrong by this number of seconds.
     Off(i64),
-    /// It is not any more.
+    /// The clock is right again.
     Right,
 }
 
 impl Clocks {
-    /// A node starts now.
+    /// For a node that starts now.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             readings: Vec::new(),
@@ -95,7 +91,7 @@ impl Clocks {
         }
     }
 
-    /// What the own clocks showed at the last input, and what they show now.
+    /// Compares this node's clocks at two consecutive inputs.
     pub(crate) fn on_input(&mut self, before: Now, now: Now) {
         let ahead = apart(now).saturating_sub(apart(before));
         if ahead > SLEPT * 1000 {
@@ -107,21 +103,21 @@ impl Clocks {
         }
     }
 
-    /// How many contacts that were not heard are to be PINGed now, for nothing but their clocks.
+    /// The number of contacts to PING now only for their clocks.
     pub(crate) fn take_unasked(&mut self) -> usize {
         let some = self.unasked.min(ASKED_AT_ONCE);
         self.unasked -= some;
-        // Nothing can be removed before one was heard.
+        // No record is removed before one clock is known.
         some.max(usize::from(self.readings.is_empty()))
     }
 
-    /// Whether it is remembered what the clock of a contact said.
+    /// Whether the clock of a contact is known.
     pub(crate) fn has_heard(&self, id: NodeId) -> bool {
         let [first, ..] = id.to_limbs();
         self.readings.iter().any(|reading| reading.of == first)
     }
 
-    /// A contact has said what its clock shows, half of its answer's way ago: at this instant of the own clock.
+    /// Stores the wall clock of a contact at an instant of this node's monotonic clock.
     pub(crate) fn read(&mut self, of: NodeId, site: Option<u64>, unix: UnixTime, at: Instant) {
         let ([of, ..], site) = (of.to_limbs(), site.unwrap_or_default());
         let apart = millis(unix).saturating_sub(monotonic_millis(at));
@@ -137,22 +133,21 @@ impl Clocks {
             self.readings.remove(0);
         }
         if self.readings.len() == self.readings.capacity() {
-            // Most nodes of a simulated network have asked few.
+            // Most nodes of a simulated network have few.
             self.readings.reserve_exact(ENOUGH);
         }
         self.readings.push(Reading { of, site, apart });
     }
 
-    /// By how many seconds the clocks of contacts are ahead of the own one: less than zero if they are behind, `None`
-    /// if too few are known. There are so many contacts now.
+    /// By how many seconds the clocks of the contacts are ahead of this node's one, less than zero if they are behind;
+    /// `None` if too few are known.
     pub(crate) fn offset(&self, now: Now, contacts: usize) -> Option<i64> {
         let enough = (contacts.min(MAX_CLOCKS) * ENOUGH_OF_ALL / 100).max(ENOUGH);
         self.median(now).filter(|_| self.readings.len() >= enough)
     }
 
-    /// What the own clock shows, or those of the contacts if that is earlier: removing a record is final, and a clock
-    /// that is ahead is put right. `None` while the own clock is not [trusted](UNTRUSTED), and where there are contacts
-    /// and none was heard yet.
+    /// This node's wall clock, or that of the contacts if it is earlier, because removing a record is final. `None`
+    /// while this node's clock is not [trusted](UNTRUSTED), and while there are contacts but no clock is known.
     pub(crate) fn earliest(&self, now: Now, contacts: usize) -> Option<UnixTime> {
         if now.monotonic < self.trusted_from {
             return None;
@@ -162,7 +157,7 @@ impl Clocks {
         Some(UnixTime::from_secs(secs))
     }
 
-    /// The median of what is known, in seconds.
+    /// The median offset in seconds.
     fn median(&self, now: Now) -> Option<i64> {
         let own = apart(now);
         let mut room = [0; MAX_CLOCKS];
@@ -181,7 +176,7 @@ impl Clocks {
         Some(middle.saturating_add(middle.signum() * 500) / 1000)
     }
 
-    /// What is to be told of the offset, if that has changed.
+    /// The change to report for an offset.
     pub(crate) fn note(&mut self, offset: Option<i64>) -> Option<Change> {
         let offset = offset?;
         match (self.warned, offset.unsigned_abs()) {
@@ -198,7 +193,7 @@ impl Clocks {
     }
 }
 
-/// The own wall clock less the monotonic one, in milliseconds.
+/// This node's wall clock less the monotonic one, in milliseconds.
 fn apart(now: Now) -> i64 {
     millis(now.unix).saturating_sub(monotonic_millis(now.monotonic))
 }
@@ -249,7 +244,7 @@ mod tests {
         let clocks = read([3, 900, 901, 899, -5, 900, 902]);
         assert_eq!(offset(&clocks, now(100, 0)), Some(900));
         assert_eq!(offset(&read([1, 1, 2, 2, 3, 3]), now(9, 0)), Some(2));
-        // What changes is the own clock, later and with no new reading.
+        // What changes is this node's clock, later and with no new reading.
         assert_eq!(offset(&clocks, now(5_000, 900)), Some(0));
         assert_eq!(offset(&clocks, now(5_000, -900)), Some(1_800));
     }
@@ -297,7 +292,7 @@ mod tests {
         assert_eq!(at(&read([0]), 300_000_000), right);
         assert_eq!(at(&read([0, 0, 900]), 0), right);
         assert_eq!(at(&read([0; 5]), -86_400), Some(now(3_600, -86_400).unix));
-        // Contacts that were not heard yet may say otherwise; without any there is only the own clock.
+        // Contacts that were not heard yet may say otherwise; without any there is only this node's clock.
         let unheard = Clocks::new(Instant::ZERO);
         assert_eq!(at(&unheard, 0), None);
         assert_eq!(unheard.earliest(now(3_600, 0), 0), right);
@@ -332,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_than_half_who_lie_cannot_move_it_beyond_the_others() {
+    fn a_lying_minority_cannot_move_the_median_outside_the_honest_range() {
         let mut state = 7u64;
         for liars in 0..16usize {
             for lie in [i64::MIN, -1_000_000, 61, i64::MAX] {

@@ -1,103 +1,90 @@
-//! Every knob of the core, with its unit, its default and where that comes from.
+//! The settings of the core, with units, defaults and their sources.
 
 use crate::table::TableConfig;
 use crate::{Duration, Parameters, UnixTime};
 
-/// How a node behaves. One `Arc<Config>` can serve any number of nodes.
+/// The configuration of a node: [`Config::for_network`] has the defaults. Any number of nodes can share one
+/// `Arc<Config>`.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Config {
-    /// Holders of a record and results of a lookup. Default 20 (paper, section 2.2); at most
+    /// Replicas of a record, and results of a lookup. Default 20 (paper, section 2.2); at most
     /// [`MAX_CLOSER`](crate::MAX_CLOSER). It is a parameter of the network: see [`Parameters::k`].
     pub k: usize,
-    /// Questions that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
+    /// Requests that a lookup has in flight while it makes progress. Default 3 (paper, section 2.3).
     pub alpha: usize,
-    /// Disjoint paths of a lookup from its start (S/Kademlia, section 4.2). Default 1: more cost as many times the
-    /// requests.
-    pub paths: usize,
-    /// The most paths of a lookup whose end is not to be believed because its results lie too far apart. Default 8, as
-    /// many as S/Kademlia measured: honest networks need none of them, and each costs some five requests.
-    pub max_paths: usize,
-    /// Whether writes and reads go beyond the k nearest where these lie closer together than chance explains, as ids do
-    /// that were made to hide a key. Default true: among honest nodes that is one lookup in a thousand.
-    pub widen: bool,
-    /// Whether this node begins as one that only asks: it says so with every request, nobody routes through it, and it
-    /// stores nothing for others. Default false. [`Input::Role`](crate::Input::Role) changes it.
+    /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
+    /// others. Default false. [`Input::Role`](crate::Input::Role) changes it.
     pub read_only: bool,
-    /// Whether this node stores records for others. Default true. One that does not still routes, and keeps its own
-    /// records; it answers [`Verdict::StoresNothing`](crate::Verdict), and writers go to the next nearest. What it
-    /// costs the network is in `docs/guarantees.md`.
+    /// Whether this node stores records for others. Default true. Without it, the node still answers
+    /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
+    /// writer takes the next nearest node. `docs/security.md` has the cost for the network.
     pub stores: bool,
     /// The routing table.
     pub table: TableConfig,
-    /// How long to wait for answers.
-    pub patience: Patience,
-    /// A bucket in which nothing was looked up for so long gets a lookup. Default 1 h (paper, section 2.3). The nearest
-    /// buckets, which together have fewer than k contacts, get one lookup of the own id instead of one each. A random
-    /// point of the far half is looked up as often in any case, to tell how many nodes there are.
+    /// The node refreshes a bucket with a lookup after this time without one. Default 1 h (paper, section 2.3). The
+    /// nearest buckets, which together have fewer than k contacts, share one lookup of this node's id. The node also
+    /// looks up a random key of the far half at this interval, to estimate the size of the network.
     ///
-    /// A contact that has answered nothing for so long was asked by then. If it is dead it was asked twice, and is in
-    /// the table no more.
+    /// Contacts that were idle for this time have been pinged. Dead ones were pinged twice and have left the table.
     pub refresh: Duration,
-    /// The neighbourhood is looked up once more so long after the start, because nodes that joined at the same moment
-    /// may have missed each other; from then on the buckets with room, in pauses that quadruple up to a quarter of
-    /// [`refresh`](Self::refresh), because a young network grows while its first members have nothing to look up.
-    /// Default 5 s.
-    pub first_refresh: Duration,
-    /// A record of somebody else is looked after so often: if this node is not responsible for it any more, whether
-    /// somebody who is has it. Default 4 h: it is the last resort where all holders changed while a node was away.
-    pub look_after: Duration,
-    /// What this node holds of the records for which it is responsible is compared with others so often, and what is
-    /// missing is fetched. Default 1 h: half of the nodes of IPFS stay for less than two, and with 20 holders that is
-    /// no hurry.
+    /// Interval at which this node compares its records with those of other holders, and fetches missing ones. Default
+    /// 1 h: half of the nodes of IPFS stay for less than 2 h, and a record has 20 holders.
+    ///
+    /// The first comparison follows a twelfth of it after the start: nodes that leave earlier fetch nothing. After four
+    /// times this interval the node checks each record for which it is no longer responsible: if the responsible nodes
+    /// lack it, they get it. It repeats that every twelve intervals. That only matters if
+    /// all holders changed while a node was offline.
     pub repair: Duration,
-    /// The time from the start to the first comparison: nodes that leave sooner fetch nothing. Default 5 min, so that a
-    /// node with a thousand large records is complete ten minutes after its start.
-    pub first_repair: Duration,
-    /// Of those who should hold the same so many are compared with each time. Default 3: one of them may have nothing,
-    /// one may lie.
-    pub repair_peers: usize,
-    /// The node's own records are stored at their k nearest again so often, or after half of their life if that is
-    /// sooner. Default 24 h (paper, section 2.5).
+    /// Interval at which the node republishes its own records, or half of their lifetime if that is shorter. Default 24
+    /// h (paper, section 2.5).
     pub republish: Duration,
-    /// The life that the node gives its own immutable records when it stores them again. Default 24 h (paper, section
-    /// 2.5).
-    pub lifetime: Duration,
-    /// How often expired records are removed. Default 60 s.
-    pub expire: Duration,
-    /// Bytes of copies of popular immutable values of others that this node keeps in memory to answer for their
-    /// holders, for up to an hour and the shorter the farther it is from them (paper, section 2.3). Default 0: none.
-    pub cache_bytes: usize,
-    /// Queries of the application at once; more are answered [`QueryError::TooMany`](crate::QueryError). Default 256.
+    /// Most concurrent queries of the application. Further ones end with [`QueryError::TooMany`](crate::QueryError).
+    /// Default 256.
     pub max_queries: usize,
-    /// A query ends with what it has when no peer has taken or given records for so long; a lookup so long after it
-    /// began. An operation that the store has not answered by then counts as failed. Default 60 s.
-    pub query_timeout: Duration,
-    /// Requests of peers that wait for the store at once; more are answered [`Rejection::Busy`](crate::Rejection).
-    /// Default 1024.
-    pub max_pending_requests: usize,
-    /// Versions of a mutable record, or of an announcement, that peers may store here at once; one more comes every
-    /// [`rewrite_every`](Self::rewrite_every). More are refused: [`Verdict::TooOften`](crate::Verdict). Default 16: a
-    /// few writers who race and try again a few times. At least 1.
-    pub rewrite_burst: usize,
-    /// How long a record that has used up its burst waits for the next version. Default 1 s, many times what a human
-    /// writes; [`Duration::ZERO`] is no limit.
-    pub rewrite_every: Duration,
-    /// PINGs at once to peers that might enter the table. Default 32; a stranger beyond is not probed, and may be the
-    /// next time. Contacts of the table are probed in any case.
-    pub max_probes: usize,
-    /// A contact that could not be reached is not asked again on hearsay for so long. Default 120 s.
-    pub shun: Duration,
-    /// Regions of the key space in which the node's own records are stored again at once. Default 4.
-    pub max_replications: usize,
-    /// Holders that have acknowledged a write, of the k nearest, when it is told to be done; the others are told in the
-    /// background. Who is late with an answer is not counted among the nearest, but for mutable records. Default three
-    /// quarters of k, as IPFS' Optimistic Provide has it: with [`read_quorum`](Self::read_quorum) more than k, so a
-    /// read meets the newest write.
-    pub write_quorum: usize,
-    /// Newest version wins after so many holders of a mutable record have answered. Default 6.
-    pub read_quorum: usize,
+    /// Measured values, which only simulations and tests change.
+    pub tuning: Tuning,
 }
+
+/// The part of the [`Config`] that applications leave alone.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Tuning {
+    /// Disjoint paths of a lookup from its start (S/Kademlia, section 4.2). Default 1: the number of requests
+    /// grows in proportion.
+    pub paths: usize,
+    /// Most paths of a lookup whose results lie implausibly far apart, which suggests that peers hide nodes. Default 8,
+    /// the most that S/Kademlia measured. Honest networks need none of them, and each costs some five requests.
+    pub max_paths: usize,
+    /// Sybil defence: whether writes and reads ask more than the k nearest nodes if these lie closer together than
+    /// chance explains, as ids do that were generated to hide a key. Default true: among honest nodes that concerns one
+    /// lookup in a thousand.
+    pub sybil_defence: bool,
+    /// Request timeouts.
+    pub timeouts: RequestTimeouts,
+    /// Time for which the node ignores an unreachable contact when peers return it. Default 120 s.
+    pub failed_peer_timeout: Duration,
+    /// Most requests of peers that wait for the store. Further ones get [`Rejection::Busy`](crate::Rejection). Default
+    /// 1024.
+    pub max_pending_requests: usize,
+    /// Write rate limit: interval between new versions of one signed record that peers may store here, after a burst of
+    /// 16. Further ones get [`Verdict::RateLimited`](crate::Verdict). Default 1 s. [`Duration::ZERO`] turns the limit
+    /// off.
+    pub rewrite_every: Duration,
+}
+
+/// A query that transfers records ends after this time without progress, and a lookup this long after its start. Both
+/// return what they have. A store operation without a reply for this time counts as failed.
+pub const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A signed record of this node needs no new version while it has this lifetime left (paper, section 2.5).
+pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+
+/// Regions of the key space in which a node republishes its own records at once.
+pub const MAX_REPUBLISHED_REGIONS: usize = 4;
+
+/// Interval at which a node removes expired records, unless it repairs more often.
+const EXPIRE: Duration = Duration::from_secs(60);
 
 impl Default for Config {
     fn default() -> Self {
@@ -106,11 +93,6 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The latest time at which a record may be due that is dated now; see [`Due::or_from`](crate::Due::or_from).
-    pub(crate) fn latest_due(&self, now: UnixTime) -> UnixTime {
-        now + self.republish.max(self.look_after).max(self.lifetime)
-    }
-
     /// The defaults for a network with these parameters.
     #[must_use]
     pub fn for_network(parameters: &Parameters) -> Self {
@@ -119,64 +101,96 @@ impl Config {
         Self {
             k,
             alpha: 3,
-            paths: 1,
-            max_paths: crate::lookup::MAX_PATHS,
-            widen: true,
             read_only: false,
             stores: true,
             table: TableConfig::new(k, u32::from(parameters.puzzle_bits)),
-            patience: Patience::default(),
             refresh: hour,
-            first_refresh: Duration::from_secs(5),
-            look_after: 4 * hour,
             repair: hour,
-            first_repair: Duration::from_secs(300),
-            repair_peers: 3,
             republish: 24 * hour,
-            lifetime: 24 * hour,
-            expire: Duration::from_secs(60),
-            cache_bytes: 0,
             max_queries: 256,
-            query_timeout: Duration::from_secs(60),
-            max_pending_requests: 1024,
-            rewrite_burst: 16,
-            rewrite_every: Duration::from_secs(1),
-            max_probes: 32,
-            shun: Duration::from_secs(120),
-            max_replications: 4,
-            write_quorum: (3 * k).div_ceil(4),
-            read_quorum: 6,
+            tuning: Tuning {
+                paths: 1,
+                max_paths: crate::lookup::MAX_PATHS,
+                sybil_defence: true,
+                timeouts: RequestTimeouts::default(),
+                failed_peer_timeout: Duration::from_secs(120),
+                max_pending_requests: 1024,
+                rewrite_every: Duration::from_secs(1),
+            },
         }
+    }
+
+    /// Acknowledgements of the k nearest nodes after which a write succeeds: three quarters of k, as in Optimistic
+    /// Provide of IPFS. The other requests continue in the background. Except for mutable records, nodes that answer
+    /// late do not count among the nearest.
+    #[must_use]
+    pub const fn write_quorum(&self) -> usize {
+        (3 * self.k).div_ceil(4)
+    }
+
+    /// Responses from holders of a mutable record after which a read returns the newest version. Default 6. The sum
+    /// with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the newest write.
+    #[must_use]
+    pub fn read_quorum(&self) -> usize {
+        let least = self.k + 1 - self.write_quorum();
+        least.max(6).min(self.k)
+    }
+
+    /// The time from the start to the first comparison of records. With the default, a node with 1,000 large records is
+    /// complete after 10 min.
+    pub(crate) fn first_repair(&self) -> Duration {
+        self.repair / 12
+    }
+
+    /// The interval at which records are checked for which this node is no longer responsible.
+    pub(crate) fn stray_check(&self) -> Duration {
+        self.repair.saturating_mul(4)
+    }
+
+    /// The same after the first check, when the responsible nodes have had the record. Checks at the first interval were
+    /// a fifth of all bytes of repair (`kad-sim run durability`).
+    pub(crate) fn stray_recheck(&self) -> Duration {
+        self.repair.saturating_mul(12)
+    }
+
+    /// The interval at which expired records are removed.
+    pub(crate) fn expire(&self) -> Duration {
+        self.repair.min(EXPIRE)
+    }
+
+    /// The latest possible due time of a record that is stored now; see [`Due::or_from`](crate::Due::or_from).
+    pub(crate) fn latest_due(&self, now: UnixTime) -> UnixTime {
+        now + self.republish.max(self.stray_recheck()).max(RENEWED_LIFETIME)
     }
 }
 
-/// How long to wait for an answer.
+/// Request timeouts.
 ///
-/// A contact whose round trip is known gets the larger of that time plus four deviations (RFC 6298) and four times it,
-/// which leaves room for one lost packet, and on top four times what answers lately took longer than expected: so a
-/// busy machine becomes patient with everybody. Section 5 of `docs/architecture.md` has the whole of it.
+/// The timeout of a contact with a known round-trip time is the larger of that time plus four deviations (RFC 6298) and
+/// four times that time, which allows for one lost packet. Added to this is four times the recent average delay of
+/// responses beyond the expected time, so that a busy machine waits longer. `docs/lookups.md` has the details.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
-pub struct Patience {
-    /// Added to every round trip that is known. Default 100 ms: a dead neighbour costs little more than this.
+pub struct RequestTimeouts {
+    /// Added to each known round-trip time. Default 100 ms: a dead neighbour costs little more than this.
     pub floor: Duration,
-    /// Never more. Default 5 s.
+    /// Longest timeout. Default 5 s.
     pub cap: Duration,
-    /// For contacts that may have to be dialled first: three times the 95th percentile of what such took, and at most
-    /// this, which is also the time while few were seen yet. Whoever is silent for so long is dead, whatever was
-    /// expected. Default 2 s.
+    /// Longest timeout of contacts without a connection, which otherwise is three times the 95th percentile of their
+    /// response times. Also the timeout until there are enough samples. A contact that does not answer for this time is
+    /// considered dead. Default 2 s.
     pub initial: Duration,
-    /// Never less for STORE, which waits for a disk, and for the PING that decides about a contact. Default 4 s and an
-    /// eighth of it.
+    /// Shortest timeout of a STORE, which waits for a disk. An eighth of it is the shortest timeout of the PING that
+    /// decides about a contact. Default 4 s.
     pub store_floor: Duration,
-    /// A question that takes longer than 95 of 100 did, and by more than this longer than expected, is hedged: somebody
-    /// else is asked as well. A late STORE is followed by a PING that finds out whether the contact is alive; if that
-    /// is late by half of this, somebody else takes its place. Default 50 ms: with 30 ms a busy machine asked many more
-    /// than were needed.
+    /// A request that takes longer than the 95th percentile, and exceeds its expected time by this much, is hedged: the
+    /// lookup asks another contact as well. After a late STORE, a PING checks whether the contact is alive; if that is
+    /// late by half of this time, another node replaces the contact. Default 50 ms: with 30 ms, a busy machine sent
+    /// many needless requests.
     pub hedge_floor: Duration,
 }
 
-impl Default for Patience {
+impl Default for RequestTimeouts {
     fn default() -> Self {
         Self {
             floor: Duration::from_millis(100),

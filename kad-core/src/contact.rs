@@ -1,23 +1,23 @@
-//! A contact: a node and where to reach it.
+//! Contacts: nodes with their addresses.
 
 use core::fmt;
 use core::net::{IpAddr, SocketAddr};
 
 use crate::NodeId;
 
-/// Where a node can be reached, in the words of some transport.
+/// The address of a node in some transport.
 ///
-/// The core never looks inside: it keeps addresses, compares them, hands them out, and asks to which groups one
-/// belongs. Addresses are cloned often; at most 16 bytes are a good size (an `Arc` of something larger, for instance).
+/// The core stores, compares and returns addresses, and limits contacts by the groups of their addresses. It clones
+/// them often, so use an `Arc` for more than 16 bytes.
 pub trait Address: Clone + PartialEq + fmt::Debug {
-    /// The groups that limit how many contacts one operator can place with us, or `None` where diversity makes no
-    /// sense: on loopback, in private networks, in tests.
+    /// The groups that limit how many contacts of one operator the table has; `None` for no limit, as on loopback and
+    /// in private networks.
     fn groups(&self) -> Option<AddressGroups> {
         None
     }
 
-    /// The groups of every host that is sent to when this address is dialled: of one that names several, the groups of
-    /// each, at most [`MAX_HOSTS`]. The first are those of [`groups`](Self::groups).
+    /// The groups of each host that this address names, at most [`MAX_HOSTS`]; the first are those of
+    /// [`groups`](Self::groups). They limit how many requests go to one host.
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
         let mut all = [None; MAX_HOSTS];
         all[0] = self.groups();
@@ -25,18 +25,17 @@ pub trait Address: Clone + PartialEq + fmt::Debug {
     }
 }
 
-/// Hosts that one address may name: two of each family of IP.
+/// Most hosts of one address: two of each IP family.
 pub const MAX_HOSTS: usize = 4;
 
-/// The groups of an address, from wide to narrow: of IPv4 the /16, the /24 and the address, of IPv6 the /32, the /48
-/// and the /64.
+/// The groups of an address by prefix: /16, /24 and /32 of IPv4, /32, /48 and /64 of IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AddressGroups {
-    /// What one organisation may well own.
+    /// The prefix of one organisation: IPv4 /16, IPv6 /32.
     pub wide: u64,
-    /// What one site may well own.
+    /// The prefix of one site: IPv4 /24, IPv6 /48.
     pub narrow: u64,
-    /// One host: the IPv4 address, of IPv6 the /64.
+    /// One host: the IPv4 address, or the IPv6 /64.
     pub host: u64,
 }
 
@@ -80,17 +79,17 @@ impl Address for SocketAddr {
 /// A number as an address, for tests and simulators.
 impl Address for u32 {}
 
-/// A node and where to reach it.
+/// A node with its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Contact<A> {
-    /// Who it is.
+    /// The id of the node.
     pub id: NodeId,
-    /// Where it is.
+    /// Its address.
     pub address: A,
 }
 
 impl<A> Contact<A> {
-    /// A contact from its parts.
+    /// Creates a contact.
     pub const fn new(id: NodeId, address: A) -> Self {
         Self { id, address }
     }

@@ -1,9 +1,9 @@
-//! Hashes and signatures: every hash has a domain, every key has one use.
+//! Hashes and signatures.
 //!
-//! All hashing is BLAKE3 in its `derive_key` mode with one context string for each purpose, so that a value can never
-//! be made to land on somebody's mutable key, or a chunk of a file to look like an index. Signatures are Ed25519 over
-//! such a hash, checked strictly (no small-order keys), one by one: nodes must agree on what is valid, and batch checks
-//! do not.
+//! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So no value has the hash of a
+//! mutable key, and no chunk of a file that of an index. Signatures are Ed25519 over such a hash. They are checked
+//! strictly (no small-order keys) and one by one, because all nodes must agree on what is valid, and batch checks do
+//! not.
 
 use core::fmt;
 
@@ -16,12 +16,12 @@ pub const SECRET_BYTES: usize = 32;
 /// Bytes of a signature.
 pub const SIGNATURE_BYTES: usize = 64;
 
-/// What a hash is for. Two domains never give the same hash for the same bytes.
+/// The purpose of a hash. The same bytes have another hash in each domain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Domain {
     /// An id from a public key.
     NodeId,
-    /// The work behind an id.
+    /// The proof of work of an id.
     Puzzle,
     /// A network from its name and parameters.
     Network,
@@ -29,14 +29,16 @@ pub enum Domain {
     ImmutableValue,
     /// The key of a mutable value, from its owner and salt.
     MutableKey,
-    /// What the signature of a record covers.
+    /// The message that the signature of a record covers.
     RecordSignature,
-    /// The short form of a record in a digest answer.
+    /// The digest of a record.
     RecordDigest,
     /// A node of the Merkle tree over a set of records: see [`summary`](crate::summary).
     Fingerprint,
-    /// What lets peers of a restarted node learn that their old connections are gone (RFC 9000, section 10.3).
+    /// The stateless reset token of a connection (RFC 9000, section 10.3).
     ConnectionReset,
+    /// What the signature of a [datagram](crate::wire::Datagrams) covers.
+    Datagram,
 }
 
 impl Domain {
@@ -53,13 +55,14 @@ impl Domain {
             Self::RecordDigest => "nautilus-kad 2026-11 record digest",
             Self::Fingerprint => "nautilus-kad 2026-11 fingerprint",
             Self::ConnectionReset => "nautilus-kad 2026-11 connection reset",
+            Self::Datagram => "nautilus-kad 2026-11 datagram",
         }
     }
 }
 
-/// BLAKE3 `derive_key` of the parts, one after another, in a domain.
+/// BLAKE3 `derive_key` of the concatenated parts.
 ///
-/// The parts are concatenated without separators: callers give fields of fixed width first, or one part only.
+/// There are no separators between the parts, so all parts but the last must have a fixed width.
 #[must_use]
 pub fn hash(domain: Domain, parts: &[&[u8]]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key(domain.context());
@@ -69,7 +72,7 @@ pub fn hash(domain: Domain, parts: &[&[u8]]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// An Ed25519 public key, as bytes. Whether it is a valid point shows when a signature is checked.
+/// The bytes of an Ed25519 public key. They may be invalid, in which case no signature verifies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey([u8; PUBLIC_KEY_BYTES]);
 
@@ -86,7 +89,7 @@ impl PublicKey {
         &self.0
     }
 
-    /// Whether `signature` is this key's over `message`, by the strict rules (RFC 8032 and no small-order points).
+    /// Whether this key has signed `message`, by strict rules (RFC 8032 without small-order points).
     #[must_use]
     pub fn verifies(&self, message: &[u8], signature: &[u8; SIGNATURE_BYTES]) -> bool {
         let Ok(key) = VerifyingKey::from_bytes(&self.0) else {
@@ -118,18 +121,18 @@ impl core::str::FromStr for PublicKey {
     }
 }
 
-/// An Ed25519 key pair: the identity of a node or the owner of mutable records. Its secret is wiped when dropped.
+/// An Ed25519 key pair: the identity of a node, or the owner of mutable records. Dropping it wipes the secret.
 #[derive(Clone)]
 pub struct Keypair(SigningKey);
 
 impl Keypair {
-    /// From 32 secret bytes. The core has no entropy: where they come from is the caller's business.
+    /// From 32 secret bytes, which the caller takes from a secure random generator.
     #[must_use]
     pub fn from_secret(secret: &[u8; SECRET_BYTES]) -> Self {
         Self(SigningKey::from_bytes(secret))
     }
 
-    /// The 32 secret bytes, for a key file or a certificate. Treat them as one treats a password.
+    /// The 32 secret bytes, for a key file or a certificate.
     #[must_use]
     pub fn secret(&self) -> [u8; SECRET_BYTES] {
         self.0.to_bytes()
@@ -147,7 +150,7 @@ impl Keypair {
         crate::NodeId::from_public_key(&self.public())
     }
 
-    /// Signs; the same key and message always give the same signature (RFC 8032).
+    /// Signs a message. The signature is deterministic (RFC 8032).
     #[must_use]
     pub fn sign(&self, message: &[u8]) -> [u8; SIGNATURE_BYTES] {
         self.0.sign(message).to_bytes()

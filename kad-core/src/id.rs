@@ -1,7 +1,7 @@
 //! Node ids, keys, and the XOR distance between them.
 //!
-//! All three are 256 bits wide, held as four `u64` limbs with the most significant one first, so that comparing limbs
-//! in order is comparing big-endian numbers and an XOR is four instructions.
+//! All three have 256 bits, in four `u64` limbs with the most significant one first, so that they compare as big-endian
+//! numbers and an XOR takes four instructions.
 
 use core::fmt;
 use core::str::FromStr;
@@ -11,7 +11,7 @@ use crate::crypto::{self, PublicKey};
 /// Bytes of an id, a key or a distance.
 pub const ID_BYTES: usize = 32;
 
-/// Bits of an id, a key or a distance; also the number of buckets a table could have.
+/// Bits of an id, a key or a distance, and the most buckets of a table.
 pub const ID_BITS: u32 = 256;
 
 /// The text was not 64 hexadecimal digits.
@@ -108,41 +108,41 @@ macro_rules! wide {
 }
 
 wide! {
-    /// Who a node is: a hash of its Ed25519 public key, so it can be proven and not chosen.
+    /// The id of a node: a hash of its Ed25519 public key, so that the node can prove it and cannot choose it.
     NodeId
 }
 wide! {
-    /// Where something is: a point of the same space as the ids, towards which lookups walk.
+    /// A key of the DHT, in the same space as the ids: the target of lookups.
     Key
 }
 wide! {
-    /// How far two points are from each other: their XOR, read as a number (Kademlia paper, section 2.1).
+    /// The distance between two keys or ids: their XOR as a number (Kademlia paper, section 2.1).
     Distance
 }
 
 impl NodeId {
-    /// The id that belongs to a public key. Checking this binding is the duty of the transport.
+    /// The id of the node with this public key. The transport checks that a peer has the key.
     #[must_use]
     pub fn from_public_key(key: &PublicKey) -> Self {
         Self::from_bytes(crypto::hash(crypto::Domain::NodeId, &[key.as_bytes()]))
     }
 
-    /// The same point as a target of lookups.
+    /// The key with the same bits, as a target of lookups.
     #[must_use]
     pub const fn to_key(self) -> Key {
         Key(self.0)
     }
 
-    /// The distance from this node to a point.
+    /// The distance to a key.
     #[must_use]
     pub const fn distance(self, to: Key) -> Distance {
         self.to_key().distance(to)
     }
 
-    /// Leading zero bits of the puzzle hash of this id: the work that went into finding its key.
+    /// Leading zero bits of the puzzle hash of this id: the proof of work in its key pair.
     ///
-    /// A network may ask its servers for a minimum ([`Parameters::puzzle_bits`](crate::Parameters::puzzle_bits)), so
-    /// that making up nodes costs work (S/Kademlia, section 4.1, the static puzzle).
+    /// A network can require a minimum of its servers ([`Parameters::puzzle_bits`](crate::Parameters::puzzle_bits)), so
+    /// that Sybil nodes cost work (S/Kademlia, section 4.1, the static puzzle).
     #[must_use]
     pub fn puzzle_bits(self) -> u32 {
         let digest = crypto::hash(crypto::Domain::Puzzle, &[&self.to_bytes()]);
@@ -151,20 +151,20 @@ impl NodeId {
 }
 
 impl Key {
-    /// The distance between two points.
+    /// The distance between two keys.
     #[must_use]
     pub const fn distance(self, other: Self) -> Distance {
         let (a, b) = (self.0, other.0);
         Distance([a[0] ^ b[0], a[1] ^ b[1], a[2] ^ b[2], a[3] ^ b[3]])
     }
 
-    /// The point at a distance from this one.
+    /// The key at this distance.
     #[must_use]
     pub const fn at(self, distance: Distance) -> Self {
         Self(self.distance(Self(distance.0)).0)
     }
 
-    /// The node whose id is this point.
+    /// The node id with the same bits.
     #[must_use]
     pub const fn to_node_id(self) -> NodeId {
         NodeId(self.0)
@@ -172,12 +172,11 @@ impl Key {
 }
 
 impl Distance {
-    /// No distance at all.
+    /// The distance of a key to itself.
     pub const ZERO: Self = Self([0; 4]);
 
-    /// Number of leading bits that both points share: 0 in the far half of the space, 256 for the same point.
-    ///
-    /// This is also the index of a contact's bucket, seen from the local id.
+    /// Number of leading bits that both keys have in common, 256 for equal keys. For the distance to the local id, this
+    /// is the index of the bucket.
     #[must_use]
     pub const fn leading_zeros(self) -> u32 {
         let mut i = 0;

@@ -1,4 +1,4 @@
-//! What the driver tells the state machine.
+//! Inputs of the state machine.
 
 use alloc::vec::Vec;
 
@@ -8,49 +8,44 @@ use crate::{
     UnixTime,
 };
 
-/// One thing that happened.
+/// Something that happened outside of the core.
 #[derive(Debug, Clone)]
 pub enum Input<A> {
-    /// The application wants something; `query` is an id that the driver never reuses.
-    Command {
-        /// Names the query in everything that follows.
-        query: QueryId,
-        /// What is wanted.
-        command: Command<A>,
-    },
-    /// The application no longer wants the answer. Unknown ids are ignored.
+    /// Cancels a query, which then ends without an event. Unknown ids are ignored.
     Cancel {
         /// The query.
         query: QueryId,
     },
-    /// A peer asks us. It is owed exactly one [`Output::Response`](crate::Output::Response).
+    /// A request of a peer. The core answers it with exactly one [`Output::Response`](crate::Output::Response).
     Request {
-        /// Who asks; the transport has proven that the id is theirs.
+        /// The sender.
         from: Contact<A>,
-        /// Whether they say that nobody should route through them. The latest word counts.
+        /// Whether the transport has proven the id of the sender. Without that, the core answers PING, FIND_NODE and
+        /// FIND_VALUE only, and changes nothing that it knows about this id.
+        authenticated: bool,
+        /// Whether the sender is in client mode, in which it must not enter routing tables.
         read_only: bool,
-        /// Names this request in the answer; the driver never reuses it.
+        /// Names this request in the response. The driver never reuses it.
         reply_to: ReplyId,
-        /// What they ask.
+        /// The request.
         request: Request,
     },
-    /// Whom an [`Output::Request`](crate::Output::Request) reached is for certain at this address, and perhaps not at
-    /// all that was asked: an address may name several hosts, of which one has answered, or one host of several that
-    /// are known to be that peer. Comes before the answer. What the table keeps, and tells others, is this. Unknown and
-    /// settled ids are ignored.
+    /// The proven address of the peer that received an [`Output::Request`](crate::Output::Request), if it differs from
+    /// the one in the output: an address may name several hosts, of which one has answered. Comes before the response.
+    /// The routing table keeps this address. Unknown and ended ids are ignored.
     Proven {
         /// The request.
         id: RequestId,
-        /// Where the peer is.
+        /// The address of the peer.
         address: A,
     },
-    /// How far an [`Output::Request`](crate::Output::Request) has come. Optional: without it, the deadlines of a request
-    /// count from the moment at which the core asked for it, which suits requests that leave at once.
+    /// The progress of an [`Output::Request`](crate::Output::Request). Optional: without it, the deadlines of a request
+    /// start when the core emits it, which suits requests that are sent at once.
     ///
-    /// A driver that lets large requests wait for the node's own uplink gives `sent: false` at once, and `sent: true`
-    /// when the peer's host has acknowledged the last byte. Between the two the request has no deadline, as long as any
-    /// request gets through; afterwards its deadlines count from the second one. While a large response arrives,
-    /// `sent: true` may be given again: the peer is slow then, and not silent. Unknown and settled ids are ignored.
+    /// A driver that queues large requests for the node's own uplink passes `sent: false` at once, and `sent: true`
+    /// when the peer's host has acknowledged the last byte. In between, the request has no deadline as long as any
+    /// request makes progress; afterwards its deadlines start. While a large response arrives, `sent: true` may be
+    /// repeated: it marks the peer as slow, not as unresponsive. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,
@@ -58,12 +53,12 @@ pub enum Input<A> {
         sent: bool,
     },
     /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) still answers at its former
-    /// address: it stays there, and the other address does not count for [`Config::shun`](crate::Config::shun). Two nodes
-    /// may have one key, because somebody has copied it, and the second one must not displace the first. Optional.
+    /// address. The table keeps that address, and ignores the other one for [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout). So a
+    /// second node with a copy of the key does not replace the first. Optional.
     Stays {
         /// The contact at its former address.
         contact: Contact<A>,
-        /// The address that does not count.
+        /// The address to ignore.
         not_at: A,
     },
     /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) no longer answers at its former
@@ -72,193 +67,211 @@ pub enum Input<A> {
         /// The contact at its former address.
         contact: Contact<A>,
     },
-    /// An answer to an [`Output::Request`](crate::Output::Request). Unknown and settled ids are ignored and counted.
+    /// The response to an [`Output::Request`](crate::Output::Request). Unknown and ended ids are ignored and counted.
     Response {
         /// The request.
         id: RequestId,
-        /// The answer; its records are verified and belong to the question.
+        /// The response of the peer that was asked.
         response: Response<A>,
-        /// The round trip, without the time to dial; given only where it was one: of PING and FIND_NODE, which a peer
-        /// answers at once.
+        /// The round-trip time without the time to connect. Only for PING and FIND_NODE, which need no disk.
         rtt: Option<Duration>,
     },
-    /// A request came to nothing.
+    /// A request failed.
     Failure {
         /// The request.
         id: RequestId,
-        /// Whose fault it was.
+        /// What the failure says about the peer.
         failure: Failure,
     },
-    /// The answer to an [`Output::Store`](crate::Output::Store).
+    /// The reply to an [`Output::Store`](crate::Output::Store).
     Store {
         /// The operation.
         id: StoreId,
-        /// What came of it.
+        /// Its result.
         reply: StoreReply,
     },
-    /// From now on this node only asks, or serves as well; said again it changes nothing. It begins as
-    /// [`Config::read_only`](crate::Config::read_only) says. The driver marks the requests that it sends after this.
+    /// Switches the node to client or server mode. The mode at the start is
+    /// [`Config::read_only`](crate::Config::read_only). The driver marks requests with the new mode from now on.
     Role {
-        /// Whether it only asks.
+        /// Whether the node is in client mode.
         read_only: bool,
     },
     /// The time of [`Kademlia::poll_timeout`](crate::Kademlia::poll_timeout) has come.
     Timeout,
 }
 
-/// What the application wants.
+/// A query of the application, for [`Kademlia::query`](crate::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
-    /// The k contacts nearest to a point. Ends in [`Outcome::Closest`](crate::Outcome::Closest).
+    /// Finds the k contacts nearest to a key. Ends in [`Outcome::Closest`](crate::Outcome::Closest).
     FindNode {
-        /// The point.
+        /// The key.
         target: Key,
     },
-    /// Where a node is: a lookup of its id, on which those who hold its card give it as well. Ends in
+    /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
     /// [`Outcome::Located`](crate::Outcome::Located).
     Locate {
-        /// The node.
+        /// The id of the node.
         id: NodeId,
     },
-    /// Records under a key. Ends in [`Outcome::Found`](crate::Outcome::Found).
+    /// Reads the records under a key. Ends in [`Outcome::Found`](crate::Outcome::Found).
     FindValue {
         /// The key.
         key: Key,
         /// The kind of record.
         kind: Kind,
-        /// When to stop.
+        /// When the read ends.
         read: Read,
     },
-    /// Store at the k nearest to the record's key. Ends in [`Outcome::Stored`](crate::Outcome::Stored) when enough of
-    /// them have acknowledged; the others are told after that, and [`Event::Placed`](crate::Event::Placed) tells how it
-    /// went.
+    /// Stores a record at the k nodes nearest to its key. Ends in [`Outcome::Stored`](crate::Outcome::Stored) once
+    /// `enough` of them have acknowledged it. The other requests continue in the background, and
+    /// [`Event::Placed`](crate::Event::Placed) has the final result.
     Store {
         /// The record.
         record: Record,
-        /// Only where the version held is this one.
+        /// Store only where this is the current version; 0 for none.
         expected: Option<u64>,
-        /// Whether this node keeps a copy as its own and keeps publishing it.
+        /// Whether this node keeps a copy and republishes it.
         keep: bool,
-        /// Of the k nearest, how many must have acknowledged for the query to end; `usize::MAX` waits for all.
+        /// Acknowledgements for the query to end; `usize::MAX` waits for all.
         /// [`Config::write_quorum`](crate::Config::write_quorum) is a good number.
         enough: usize,
     },
-    /// Store many records together: for each region that they are of one lookup, then batches of STORE to its nodes.
-    /// Ends in [`Outcome::StoredMany`](crate::Outcome::StoredMany) when all of them were asked. It pays where the keys
-    /// begin alike: records that have the same [`Kademlia::region_of`](crate::Kademlia::region_of) take one lookup.
+    /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
+    /// [`Outcome::StoredMany`](crate::Outcome::StoredMany) when all requests have ended. Records with the same
+    /// [`Kademlia::region_of`](crate::Kademlia::region_of) share a lookup.
     StoreMany {
-        /// At most [`MAX_BULK`]; the rest is ignored.
+        /// At most [`MAX_BULK`]; the others are ignored.
         records: Vec<Record>,
-        /// Whether this node keeps copies as its own and keeps publishing them.
+        /// Whether this node keeps copies and republishes them.
         keep: bool,
     },
-    /// Join: look up the own id through these contacts and those already known, then fill the buckets. Ends in
+    /// Joins the network: looks up the node's own id, then fills the buckets. Ends in
     /// [`Outcome::Bootstrapped`](crate::Outcome::Bootstrapped).
     Bootstrap {
-        /// At most [`MAX_SEEDS`]; the rest is ignored.
+        /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are ignored.
         contacts: Vec<Contact<A>>,
     },
-    /// One PING. Ends in [`Outcome::Pong`](crate::Outcome::Pong).
+    /// Sends one PING. Ends in [`Outcome::Pong`](crate::Outcome::Pong).
     Ping {
-        /// Whom.
+        /// The peer.
         contact: Contact<A>,
     },
-    /// One FIND_NODE to one contact, whether or not it is near the target: what a crawl is made of. Ends in
-    /// [`Outcome::Told`](crate::Outcome::Told); without an answer in [`QueryError::Unanswered`](crate::QueryError),
-    /// `Refused` or `NotAsked`.
+    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Outcome::Contacts`](crate::Outcome::Contacts); without a response
+    /// in [`QueryError::Unanswered`](crate::QueryError), `Refused` or `NotAsked`.
     Ask {
-        /// The peer to ask. A node never asks itself.
+        /// The peer. A node never asks itself.
         contact: Contact<A>,
-        /// The point.
+        /// The key.
         target: Key,
     },
-    /// This node is about to leave: whoever will hold its records then is given those that they do not have. Ends in
-    /// [`Outcome::HandedOver`](crate::Outcome::HandedOver); cancel it when the time is up.
-    HandOver,
+    /// Gives the records of this node, which is about to leave, to the next nearest nodes that lack them. Ends in
+    /// [`Outcome::HandedOff`](crate::Outcome::HandedOff). Cancel it when the time is up.
+    HandOff,
 }
 
-/// The most contacts that one [`Command::Bootstrap`] starts from.
+impl<A> Command<A> {
+    /// Reads an immutable value.
+    #[must_use]
+    pub const fn get(key: Key) -> Self {
+        let (kind, read) = (Kind::Immutable, Read::First);
+        Self::FindValue { key, kind, read }
+    }
+
+    /// Stores a record at the k nearest nodes, and ends when all of them have answered. This node keeps no copy.
+    #[must_use]
+    pub const fn put(record: Record) -> Self {
+        Self::Store {
+            record,
+            expected: None,
+            keep: false,
+            enough: usize::MAX,
+        }
+    }
+}
+
+/// Most contacts that one [`Command::Bootstrap`] starts from.
 pub const MAX_SEEDS: usize = 64;
 
-/// The most records of one [`Command::StoreMany`]: with small ones, two STOREs to each of some forty nodes.
+/// Most records of one [`Command::StoreMany`]. Small ones fit into two STOREs to each of about 40 nodes.
 pub const MAX_BULK: usize = 256;
 
-/// When a read has enough.
+/// When a read ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Read {
-    /// At the first record: an immutable value proves itself.
+    /// At the first record. For immutable values, which the key verifies.
     First,
-    /// When so many holders have answered; the newest version wins, and holders of older ones are repaired.
+    /// After responses of this many holders. The newest version wins, and holders of older ones get it.
     Quorum(usize),
-    /// When so many different providers are known.
+    /// When this many providers are known, and holders in three address groups have answered or none is left to ask.
     Gather(usize),
-    /// Never before all of the k nearest have been asked; they answer with digests only. Counts copies.
+    /// When all of the k nearest nodes have been asked. They send digests only. Counts replicas.
     Census,
 }
 
-/// What the store answered. Errors are [`StoreReply::Failed`]: the core needs no reasons.
+/// The result of a [`StoreOp`](crate::StoreOp).
 #[derive(Debug, Clone)]
 pub enum StoreReply {
     /// To [`StoreOp::Get`](crate::StoreOp::Get).
     Found {
-        /// Verified; empty if there is nothing.
+        /// Verified records; empty if there are none.
         found: Vec<Found>,
-        /// Ask again after this provider for more; `None` if these are all that are held.
+        /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
     },
-    /// To [`StoreOp::Put`](crate::StoreOp::Put): one for each entry, in order; durable when told.
+    /// To [`StoreOp::Put`](crate::StoreOp::Put): one for each entry, in order. The records are durable now.
     Put(Vec<Verdict>),
-    /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified again as they were read.
+    /// To [`StoreOp::Due`](crate::StoreOp::Due): records that are due, verified after reading.
     Due(Vec<DueRecord>),
-    /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached, so that more may be left.
+    /// To [`StoreOp::Expire`](crate::StoreOp::Expire): whether the limit was reached.
     Expired {
-        /// Whether to go on at once.
+        /// Whether more expired records may be left.
         more: bool,
     },
-    /// To [`StoreOp::Summarize`](crate::StoreOp::Summarize): one for each part, in order.
+    /// To [`StoreOp::Summarize`](crate::StoreOp::Summarize): one for each segment, in order.
     Summaries(Vec<Fingerprint>),
-    /// To [`StoreOp::Compare`](crate::StoreOp::Compare): one for each part, in order.
+    /// To [`StoreOp::Compare`](crate::StoreOp::Compare): one for each segment, in order.
     Compared(Vec<Difference>),
-    /// To [`StoreOp::Missing`](crate::StoreOp::Missing): those that are not held.
+    /// To [`StoreOp::Missing`](crate::StoreOp::Missing): the marks that the store lacks.
     Missing(Vec<u128>),
     /// To [`StoreOp::Fetch`](crate::StoreOp::Fetch): at most [`MAX_RECORDS`](crate::MAX_RECORDS) and
-    /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES), verified again as they were read.
+    /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES), verified after reading.
     Fetched {
         /// The records.
         records: Vec<Record>,
         /// Whether there are more.
         more: bool,
     },
-    /// It could not be done.
+    /// The operation failed. The core needs no reason.
     Failed,
 }
 
 impl StoreReply {
-    /// Whether the store has taken any of the records that it was given.
+    /// Whether the store has taken any of the records.
     pub(crate) fn has_stored(&self) -> bool {
         matches!(self, Self::Put(verdicts) if verdicts.iter().any(Verdict::is_acknowledgement))
     }
 }
 
-/// A record whose time has come to be handed to its region.
+/// A record that is due to be republished.
 #[derive(Debug, Clone)]
 pub struct DueRecord {
     /// The record.
     pub record: Record,
-    /// Since when it is due.
+    /// The time at which it became due.
     pub due: UnixTime,
     /// Whether this node published it.
     pub own: bool,
 }
 
 impl DueRecord {
-    /// Where it is kept.
+    /// The slot of the record.
     #[must_use]
     pub fn slot(&self) -> Slot {
         self.record.slot()
     }
 
-    /// As it is kept.
+    /// The record as stored.
     #[must_use]
     pub const fn raw(&self) -> &RawRecord {
         self.record.as_raw()
@@ -274,18 +287,18 @@ macro_rules! handle {
 }
 
 handle! {
-    /// A query, named by the driver.
+    /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::Kademlia).
     QueryId
 }
 handle! {
-    /// A peer's request, named by the driver.
+    /// A peer's request. The driver chooses the id.
     ReplyId
 }
 handle! {
-    /// A request of ours, named by the core.
+    /// A request of this node. The core chooses the id.
     RequestId
 }
 handle! {
-    /// An operation on the store, named by the core.
+    /// An operation on the store. The core chooses the id.
     StoreId
 }

@@ -1,136 +1,143 @@
-//! The state machine: one input, one output, one timer.
+//! The state machine: inputs, outputs and one timer.
 
 mod admission;
-mod asking;
-mod cache;
-mod crowds;
 mod dial_limits;
 mod lookups;
 mod queries;
 mod repair;
+mod republish;
+mod requests;
 mod role;
 mod serving;
-mod sweep;
+mod sybil_defence;
+mod timeouts;
 mod upkeep;
-mod waiting;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use self::cache::Cache;
 use self::serving::{Operation, Pending};
 use crate::clocks::{Change, Clocks};
 use crate::maintenance::Maintenance;
-use crate::population::{Population, Samples};
+use crate::network_size::{NetworkSize, Samples};
+use crate::peers::{Liveness, PeerNotes};
 use crate::query::Query;
-use crate::rewrites::Rewrites;
+use crate::requests::{PendingRequest, TimeoutEstimator};
 use crate::rng::Rng;
-use crate::rpc::{Flight, Lateness};
-use crate::shunned::Shunned;
 use crate::slab::{Handle, Slab};
 use crate::table::{ClosestScratch, Entry, RoutingTable};
-use crate::timers::{Owner, Timers};
-use crate::{Address, Config, Event, Input, Instant, NodeId, Now, Outbox, Output, Stats};
+use crate::timers::{Timer, Timers};
+use crate::write_limits::WriteLimits;
+use crate::{
+    Address, Command, Config, Event, Input, Instant, NodeId, Now, Outbox, Output, QueryId, Rejection, Stats,
+};
 
 /// A Kademlia node without clock, socket, disk or entropy.
 ///
-/// See the [crate documentation](crate) for the loop that drives it and for what is owed to whom.
+/// The [crate documentation](crate) has the loop that drives it, and the contract with the driver.
 #[derive(Debug)]
 pub struct Kademlia<A> {
     config: Arc<Config>,
-    /// Whether this node only asks.
+    /// Whether this node is in client mode.
     read_only: bool,
-    /// Requests in flight to contacts that have said since that they only ask.
-    declined: u32,
     rng: Rng,
     table: RoutingTable<A>,
     queries: Slab<Query<A>>,
-    flights: Slab<Flight<A>>,
+    requests: Slab<PendingRequest<A>>,
     /// Operations that the store has not answered yet.
     pending: Slab<Operation<A>>,
     timers: Timers,
     maintenance: Maintenance,
-    lateness: Lateness,
-    /// Ids that are being probed: strangers, at most [`Config::max_probes`], and contacts of the table.
-    probing: Vec<NodeId>,
-    /// Requests in flight that nobody waits for any more.
-    judging: usize,
+    timeouts: TimeoutEstimator,
     /// When a request that had to wait for the uplink of this node last got through.
     uplink_moved: Instant,
     /// Until when small requests may have to wait behind large ones.
     uplink_busy: Instant,
-    shunned: Shunned<A>,
-    /// Contacts that are silent for longer than they should be, and not for long enough to be shunned.
-    suspects: Shunned<A>,
-    /// Addresses at which peers have answered that are contacts at another one, and stay there.
-    elsewhere: Shunned<A>,
+    /// Peers that are suspect or down.
+    liveness: PeerNotes<A, Liveness>,
+    /// Nodes that use the key of a contact at another address.
+    duplicates: PeerNotes<A, ()>,
     scratch: ClosestScratch,
     samples: Samples,
-    cache: Cache,
-    rewrites: Rewrites,
+    write_limits: WriteLimits,
     clocks: Clocks,
-    /// Of the last input.
+    /// The clock readings passed to the latest call of [`handle`](Self::handle).
     now: Now,
+    next_query: u64,
     stats: Stats,
 }
 
-/// Timers that one [`Input::Timeout`] settles; the rest follows a microsecond later. Bounds the output of one input.
+/// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond later.
 const MAX_TIMERS_PER_INPUT: usize = 64;
 
 impl<A: Address> Kademlia<A> {
-    /// A node that knows nobody. `seed` feeds a generator that only jitters timers and picks refresh targets: the same
-    /// seed and the same inputs give the same outputs.
+    /// A node with an empty routing table. The generator with this `seed` only varies timers and chooses random keys:
+    /// the same seed and inputs give the same outputs.
     #[must_use]
     pub fn new(local: NodeId, config: Arc<Config>, seed: u64, now: Now) -> Self {
         let mut rng = Rng::new(seed);
         let maintenance = Maintenance::new(&config, &mut rng, now.monotonic);
         let mut timers = Timers::default();
-        timers.set(Owner::Maintenance, maintenance.next());
+        timers.set(Timer::Maintenance, maintenance.next());
         Self {
             read_only: config.read_only,
-            declined: 0,
             rng,
             table: RoutingTable::new(local, config.table.clone()),
             queries: Slab::new(),
-            flights: Slab::new(),
+            requests: Slab::new(),
             pending: Slab::new(),
             timers,
             maintenance,
-            lateness: Lateness::default(),
-            probing: Vec::new(),
-            judging: 0,
+            timeouts: TimeoutEstimator::default(),
             uplink_moved: now.monotonic,
             uplink_busy: now.monotonic,
-            shunned: Shunned::new(),
-            suspects: Shunned::new(),
-            elsewhere: Shunned::new(),
+            liveness: PeerNotes::new(),
+            duplicates: PeerNotes::new(),
             scratch: ClosestScratch::default(),
             samples: Samples::new(),
-            cache: Cache::default(),
-            rewrites: Rewrites::new(),
+            write_limits: WriteLimits::new(),
             clocks: Clocks::new(now.monotonic),
             now,
+            next_query: 0,
             stats: Stats::default(),
             config,
         }
     }
 
-    /// Takes one input and appends its effects to `out`. The only thing that changes a machine; never fails.
+    /// Starts a query of the application, and returns the id that names it in [`Event::QueryFinished`]. The query may
+    /// have ended already: `out` has the event then.
+    pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
+        self.clocks.on_input(self.now, now);
+        self.now = now;
+        let id = QueryId(self.next_query);
+        self.next_query += 1;
+        self.on_command(now, id, command, out);
+        id
+    }
+
+    /// Handles one input and appends the resulting outputs to `out`.
     ///
     /// `now` must not go back on its monotonic clock; the wall clock may jump.
     pub fn handle(&mut self, now: Now, input: Input<A>, out: &mut Outbox<A>) {
         self.clocks.on_input(self.now, now);
         self.now = now;
         match input {
-            Input::Command { query, command } => self.on_command(now, query, command, out),
             Input::Cancel { query } => self.on_cancel(now, query, out),
             Input::Request {
                 from,
+                authenticated,
                 read_only,
                 reply_to,
                 request,
             } => {
-                self.on_request(now, &from, read_only, reply_to, request, out);
+                self.on_sender(now, &from, authenticated, read_only, out);
+                match authenticated || request.is_lookup() {
+                    true => self.on_request(now, &from, read_only, reply_to, request, out),
+                    false => {
+                        let response = self.reject(Rejection::Unsupported);
+                        out.push(Output::Response { reply_to, response });
+                    }
+                }
             }
             Input::Proven { id, address } => self.on_proven(Handle::from_u64(id.0), address),
             Input::Progress { id, sent } => self.on_progress(now, Handle::from_u64(id.0), sent, out),
@@ -160,53 +167,52 @@ impl<A: Address> Kademlia<A> {
         self.table.local()
     }
 
-    /// Whether it only asks.
+    /// Whether this node is in client mode.
     #[must_use]
     pub const fn is_read_only(&self) -> bool {
         self.read_only
     }
 
-    /// Whom it knows.
+    /// The routing table.
     #[must_use]
     pub const fn table(&self) -> &RoutingTable<A> {
         &self.table
     }
 
-    /// What it has counted.
+    /// The counters of this node.
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats {
             contacts: self.table.len(),
             queries: self.queries.len(),
-            in_flight: self.flights.len(),
+            in_flight: self.requests.len(),
             pending: self.pending.len(),
-            cached: self.cache.len(),
             population: self.population(),
             clock_offset: self.clock_offset(),
             ..self.stats
         }
     }
 
-    /// How many nodes the network has, as far as this one can tell; `None` before it has looked up a random point and
-    /// knows k contacts.
+    /// The estimated size of the network; `None` before the first lookup of a random key while the table has fewer than
+    /// k contacts.
     #[must_use]
-    pub fn population(&self) -> Option<Population> {
+    pub fn population(&self) -> Option<NetworkSize> {
         self.samples.population(self.config.k).or_else(|| self.guess())
     }
 
-    /// The same from its own k nearest alone.
-    fn guess(&self) -> Option<Population> {
+    /// The estimate from the k nearest contacts alone.
+    fn guess(&self) -> Option<NetworkSize> {
         let (k, own, mut scratch) = (self.config.k, self.local_id().to_key(), ClosestScratch::default());
         let last = self.table.closest(own, k, &mut scratch).nth(k.checked_sub(1)?)?;
-        Some(Population::guess(k, last.contact.id.distance(own)))
+        Some(NetworkSize::guess(k, last.contact.id.distance(own)))
     }
 
     fn clock_offset(&self) -> Option<i64> {
         self.clocks.offset(self.now, self.table.len())
     }
 
-    /// Tells the application if the wall clock has turned out to be wrong, or right again; and asks contacts for theirs
-    /// if what they said is forgotten.
+    /// Notifies the application if the wall clock is wrong, or right again. PINGs contacts to learn their clocks if too
+    /// few are known.
     fn check_clock(&mut self, now: Now, out: &mut Outbox<A>) {
         let (table, clocks) = (&self.table, &mut self.clocks);
         let count = clocks.take_unasked();
@@ -231,9 +237,9 @@ impl<A: Address> Kademlia<A> {
                 return;
             };
             match owner {
-                Owner::Rpc(place) => self.on_flight_timer(now, place, out),
-                Owner::Query(place) => self.on_query_timer(now, place, out),
-                Owner::Maintenance => self.on_maintenance_timer(now, out),
+                Timer::Request(place) => self.on_request_timer(now, place, out),
+                Timer::Query(place) => self.on_query_timer(now, place, out),
+                Timer::Maintenance => self.on_maintenance_timer(now, out),
             }
         }
         self.timers.postpone(now.monotonic);

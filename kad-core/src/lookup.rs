@@ -1,8 +1,11 @@
-//! One iterative lookup: who to ask next on the way to a point (Kademlia paper, section 2.3).
+//! One iterative lookup: which peer to ask next on the way to a key (Kademlia paper, section 2.3).
 //!
-//! It holds no clock, sends nothing and reads nothing: it is told what became of each question and says whom to ask
-//! next. [`Lookup::next`] is a pure function of what was told, so a lookup can be tested against a network that knows
-//! everything.
+//! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] names the next
+//! peer. So a lookup can be tested against a simulated network.
+//!
+//! A lookup ends when the k nearest candidates that have neither failed nor been abandoned have answered, unless
+//! `lookup/paths.rs` opens another path. Without any result, it still waits for overdue responses. Its query can end it
+//! sooner: with enough records (`query/find_value.rs`), or on a timeout (`kademlia/queries.rs`).
 //!
 //! ```text
 //!             ┌────────────── on_response(id, closer) ◄───────────┐
@@ -19,38 +22,41 @@ mod shortlist;
 use alloc::vec::Vec;
 
 pub(crate) use self::namers::Namers;
-use self::paths::Doubts;
-use self::shortlist::{Candidate, Shortlist, State, Told};
+use self::paths::PathCheck;
+use self::shortlist::{Candidate, Hint, Shortlist, State};
 use crate::{Address, Contact, Distance, Duration, Key, NodeId};
 
-/// How a lookup walks.
+/// The parameters of a lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LookupConfig {
-    /// How many of the nearest must have answered, and how many results there are: k.
+    /// The number of results, all of which must have answered: k.
     pub results: usize,
-    /// Questions in flight while the lookup makes progress: alpha.
+    /// Requests in flight while the lookup makes progress: alpha.
     pub parallelism: usize,
-    /// Paths that share no node, from the start (S/Kademlia, section 4.2); 1 is plain Kademlia.
+    /// Disjoint paths from the start (S/Kademlia, section 4.2); 1 is plain Kademlia.
     pub paths: usize,
-    /// The most paths, where the walk comes to an end that is not to be believed.
+    /// The most paths, if the result is implausible.
     pub max_paths: usize,
-    /// The region: whoever is within this distance of the target is likely one of the results. [`Distance::ZERO`] where
-    /// nothing is known of it.
+    /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`] if the size of the
+    /// network is not known.
     pub radius: Distance,
-    /// Questions in flight while the next one goes into the region: there is nothing to be learned on the way any more.
+    /// Results that are much farther than this are implausible: peers may hide nearer nodes. [`Distance::ZERO`] if
+    /// that is not known.
+    pub reach: Distance,
+    /// Requests in flight while the next one goes to a node within the radius.
     pub near: usize,
-    /// Questions in flight on the way to the region, at most alpha. One is enough where every answer that is late is
-    /// hedged and requests matter more than the last milliseconds.
+    /// Requests in flight on the way there, at most alpha. One is enough if late requests are hedged and the number of
+    /// requests matters more than the last milliseconds.
     pub far: usize,
-    /// Whether the places of those that are likely dead are filled in advance, which saves time and costs requests.
+    /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
     pub eager: bool,
-    /// What an answer of somebody usually takes. It weighs a hop against a faster contact.
+    /// The median response time. It weighs a hop against a faster contact.
     pub usual: Duration,
 }
 
 impl LookupConfig {
-    /// A walk that knows nothing of the region and of round trips.
+    /// Parameters for a network of unknown size and round trips.
     #[must_use]
     pub const fn new(results: usize, parallelism: usize, paths: usize) -> Self {
         Self {
@@ -59,6 +65,7 @@ impl LookupConfig {
             paths,
             max_paths: paths,
             radius: Distance::ZERO,
+            reach: Distance::ZERO,
             near: parallelism,
             far: parallelism,
             eager: true,
@@ -70,7 +77,7 @@ impl LookupConfig {
 /// A contact from which a lookup starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seed<A> {
-    /// Who and where.
+    /// The contact.
     pub contact: Contact<A>,
     /// Its round trip, if it was measured.
     pub rtt: Option<Duration>,
@@ -82,38 +89,39 @@ impl<A> From<Contact<A>> for Seed<A> {
     }
 }
 
-/// What to do next.
+/// The next step of a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum Step<A> {
-    /// Ask this contact, then tell what became of it.
+    /// Ask this contact, then report its response or failure.
     Ask(Contact<A>),
-    /// Nothing until something is told.
+    /// Nothing until the next response or failure.
     Wait,
-    /// The nearest that have not failed have all answered.
+    /// The k nearest that have not failed have answered.
     Done,
 }
 
-/// A walk towards a point.
+/// A lookup of the nodes nearest to a key.
 #[derive(Debug, Clone)]
 pub struct Lookup<A> {
     config: LookupConfig,
     shortlist: Shortlist<A>,
-    /// Questions in flight for each path that are not slow; what bounds the parallelism.
-    flights: Vec<Flight>,
-    doubts: Doubts<A>,
+    /// The progress of each path.
+    paths: Vec<PathState>,
+    check: PathCheck<A>,
 }
 
-/// How one path is doing.
+/// The progress of one path.
 #[derive(Debug, Clone, Copy, Default)]
-struct Flight {
+struct PathState {
+    /// Requests in flight that are not late; limits the parallelism.
     pending: usize,
-    /// Answers in a row that brought nothing nearer than what was known.
+    /// Consecutive responses that named no nearer node.
     idle: usize,
 }
 
 impl<A: Address> Lookup<A> {
-    /// A lookup of `target` by `local`, starting from `seeds`, nearest first, dealt round robin to the paths.
+    /// A lookup of `target` by `local`. The `seeds`, nearest first, are assigned to the paths in turn.
     pub fn new(
         local: NodeId,
         target: Key,
@@ -129,32 +137,32 @@ impl<A: Address> Lookup<A> {
                 kept.push(seed.clone());
             }
             let cost = micros(seed.rtt.unwrap_or(config.usual));
-            let told = Told { cost, depth: 1 };
-            shortlist.insert(seed.contact, Namers::default(), (i % paths) as u8, told);
+            let hint = Hint { cost, depth: 1 };
+            shortlist.insert(seed.contact, Namers::default(), (i % paths) as u8, hint);
         }
         Self {
             config: LookupConfig { paths, ..config },
             shortlist,
-            flights: alloc::vec![Flight::default(); paths],
-            doubts: Doubts::new(kept),
+            paths: alloc::vec![PathState::default(); paths],
+            check: PathCheck::new(kept),
         }
     }
 
-    /// Where it goes.
+    /// The key that is looked up.
     #[must_use]
     pub const fn target(&self) -> Key {
         self.shortlist.target()
     }
 
-    /// Whether the walk has come to where nothing nearer turns up, so that the nearest it knows are likely the nearest.
+    /// Whether responses name no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
     #[must_use]
     pub fn is_near(&self) -> bool {
-        self.flights
+        self.paths
             .iter()
-            .all(|flight| flight.idle >= self.config.parallelism)
+            .all(|path_state| path_state.idle >= self.config.parallelism)
     }
 
-    /// Whether a node at this point is likely one of the results, for all that is known of the size of the network.
+    /// Whether a node with this id is likely one of the results, by the estimated size of the network.
     #[must_use]
     pub fn is_in_region(&self, id: NodeId) -> bool {
         id.distance(self.target()) <= self.config.radius
@@ -166,14 +174,14 @@ impl<A: Address> Lookup<A> {
         self.nearer(id).filter(|state| !state.is_out()).count() < self.config.results
     }
 
-    /// The same, of those who do not let us wait for longer than most.
+    /// The same, not counting peers whose responses are late.
     #[must_use]
     pub fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
-        let in_time = |state: &State| !state.is_out() && *state != State::Slow;
+        let in_time = |state: &State| !state.is_out() && *state != State::Late;
         self.nearer(id).filter(in_time).count() < self.config.results
     }
 
-    /// What became of those that are nearer.
+    /// The states of the nearer candidates.
     fn nearer(&self, id: NodeId) -> impl Iterator<Item = State> + '_ {
         let distance = id.distance(self.target());
         let nearer = self
@@ -183,7 +191,7 @@ impl<A: Address> Lookup<A> {
         nearer.map(|candidate| candidate.state)
     }
 
-    /// How many hops away a candidate is: 1 for a seed, one more than whoever told of it for the others.
+    /// How many hops away a candidate is: 1 for a seed, one more than the peer that named it for the others.
     #[must_use]
     pub fn depth(&self, id: NodeId) -> Option<u8> {
         self.shortlist
@@ -191,10 +199,10 @@ impl<A: Address> Lookup<A> {
             .map(|index| self.shortlist[index].depth())
     }
 
-    /// Whom to ask next. Call it again until it says something else than [`Step::Ask`].
+    /// The next step. Call it again until it returns something else than [`Step::Ask`].
     #[expect(
         clippy::should_implement_trait,
-        reason = "it has no end: what comes next depends on what it is told"
+        reason = "not an iterator: the next step depends on the responses"
     )]
     pub fn next(&mut self) -> Step<A> {
         loop {
@@ -210,10 +218,10 @@ impl<A: Address> Lookup<A> {
 
     fn step(&mut self) -> Step<A> {
         let (must_answer, may_ask) = (self.config.results, self.may_ask());
-        if self.flights.len() > 1 {
-            // Each path proves its share, all of them the k nearest together.
+        if self.paths.len() > 1 {
+            // Each path confirms its share, all of them together the k nearest.
             let mut all_answered = true;
-            for path in 0..self.flights.len() {
+            for path in 0..self.paths.len() {
                 let share = self.share(path);
                 let on_path = |candidate: &Candidate<A>| usize::from(candidate.path) == path;
                 match self.choose(share, share, on_path) {
@@ -235,8 +243,8 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// How many of the nearest on a path must have answered, besides the nearest of all. A path that was opened in
-    /// doubt only has to show whether it leads elsewhere.
+    /// How many of the nearest on a path must have answered, besides the nearest of all. A further path only has to
+    /// show whether it leads to other nodes.
     fn share(&self, path: usize) -> usize {
         let alpha = self.config.parallelism;
         if path < self.config.paths {
@@ -246,11 +254,10 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// Among the nearest candidates that have not failed: the one that promises to be fastest of those that have not
-    /// been asked and may be.
+    /// Chooses the candidate with the lowest estimated cost among the nearest that have not failed.
     ///
-    /// Nobody can draw a walk off its way by being fast: only the `may_ask` nearest are looked at, all of which are
-    /// asked in the end. Round trips decide in which order.
+    /// A peer cannot divert a lookup by being fast: only the `may_ask` nearest are considered, all of which are asked
+    /// in the end. Round trips decide in which order.
     fn choose(&self, must_answer: usize, may_ask: usize, among: impl Fn(&Candidate<A>) -> bool) -> Choice {
         let (mut seen, mut all_answered) = (0, true);
         let mut best: Option<(u64, usize)> = None;
@@ -264,9 +271,9 @@ impl<A: Address> Lookup<A> {
             seen += 1;
             all_answered &= candidate.state == State::Answered || seen > must_answer;
             if candidate.state == State::New && self.has_room(candidate) {
-                let price = self.price(candidate);
-                if best.is_none_or(|(lowest, _)| price < lowest) {
-                    best = Some((price, index));
+                let cost = self.estimated_cost(candidate);
+                if best.is_none_or(|(lowest, _)| cost < lowest) {
+                    best = Some((cost, index));
                 }
             }
         }
@@ -277,9 +284,9 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// The time, in microseconds, in which this candidate promises to lead into the region: its own round trip and,
-    /// from outside, those of the hops that are left: one, and one more for every five bits or so.
-    fn price(&self, candidate: &Candidate<A>) -> u64 {
+    /// The time in microseconds to reach the results through this candidate: its own round trip and, outside of the
+    /// radius, those of the remaining hops: one, and one more for every five bits.
+    fn estimated_cost(&self, candidate: &Candidate<A>) -> u64 {
         let (cost, usual) = (u64::from(candidate.cost()), u64::from(micros(self.config.usual)));
         if candidate.distance() <= self.config.radius {
             return cost;
@@ -289,19 +296,19 @@ impl<A: Address> Lookup<A> {
         cost + usual + u64::from(bits) * usual / BITS_PER_HOP
     }
 
-    /// The peer answered, with contacts nearer to the target. Unknown and repeated answers change nothing.
+    /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
     pub fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
-        let Some((path, teller)) = self.settle(from.id, State::Answered) else {
+        let Some((path, namer_hint)) = self.settle(from.id, State::Answered) else {
             return;
         };
         let namer = Namers::peer(&from.address);
         let before = self.shortlist.nearest_on(path);
-        let depth = teller.depth.saturating_add(1);
-        // A teller names first whom it reaches fastest. From here that is a guess: half of the way to the teller, and
-        // the more the later it is named, twice the usual round trip for the last.
-        let (mut cost, step) = (teller.cost / 2, micros(self.config.usual) / 10);
+        let depth = namer_hint.depth.saturating_add(1);
+        // A peer names the contacts that it reaches fastest first. The estimate from here is half of its own round
+        // trip, and more for each later contact, up to twice the median for the last.
+        let (mut cost, step) = (namer_hint.cost / 2, micros(self.config.usual) / 10);
         for contact in closer {
-            self.shortlist.insert(contact, namer, path, Told { cost, depth });
+            self.shortlist.insert(contact, namer, path, Hint { cost, depth });
             cost = cost.saturating_add(step);
         }
         let progress = match (before, self.shortlist.nearest_on(path)) {
@@ -309,18 +316,18 @@ impl<A: Address> Lookup<A> {
             (None, after) => after.is_some(),
             (Some(_), None) => false,
         };
-        let flight = &mut self.flights[usize::from(path)];
-        flight.idle = if progress { 0 } else { flight.idle + 1 };
+        let path_state = &mut self.paths[usize::from(path)];
+        path_state.idle = if progress { 0 } else { path_state.idle + 1 };
     }
 
-    /// The question came to nothing. If the shortlist knows another address of the peer, that one is tried next.
+    /// A request has failed. If the shortlist has another address of the peer, that one is tried next.
     pub fn on_failure(&mut self, id: NodeId) {
         let Some(index) = self.shortlist.position(id) else {
             return;
         };
         if matches!(
             self.shortlist[index].state,
-            State::Waiting | State::Slow | State::Overdue
+            State::Waiting | State::Late | State::Abandoned
         ) {
             let next = if self.shortlist[index].drop_address() {
                 State::New
@@ -331,8 +338,8 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// The peer cannot be dialled yet. [`next`](Self::next) names it again once another request of this lookup has ended,
-    /// or after [`resume`](Self::resume). False if it was not about to be asked.
+    /// The peer cannot be dialled yet. [`next`](Self::next) names it again once another request of this lookup has
+    /// ended, or after [`resume`](Self::resume). False if it was not about to be asked.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
         self.settle(id, State::Deferred).is_some()
     }
@@ -352,7 +359,7 @@ impl<A: Address> Lookup<A> {
         named.map_or_else(Namers::default, |&(_, namers)| namers)
     }
 
-    /// The peer must not be dialled on the word of those that named its address. It is asked once others name it.
+    /// The peer must not be dialled at the address that others named. It is asked once further peers name it.
     pub(crate) fn disbelieve(&mut self, id: NodeId) {
         if self.settle(id, State::New).is_some()
             && let Some(index) = self.shortlist.position(id)
@@ -361,7 +368,7 @@ impl<A: Address> Lookup<A> {
         }
     }
 
-    /// The peer must not be among the results, whatever it said before: it refused what it was asked.
+    /// The peer must not be among the results, even if it answered before: it refused the record.
     pub fn exclude(&mut self, id: NodeId) {
         self.settle(id, State::Failed);
         if let Some(index) = self.shortlist.position(id) {
@@ -377,51 +384,51 @@ impl<A: Address> Lookup<A> {
             .is_some_and(|index| self.shortlist[index].state == State::Answered)
     }
 
-    /// Whether one of the nearest was given up and is not known to be dead: its answer may still come.
+    /// Whether the response of one of the nearest is overdue and may still come.
     #[must_use]
     pub fn is_answer_overdue(&self) -> bool {
         let alive = |candidate: &&Candidate<A>| candidate.state != State::Failed;
         let mut nearest = self.shortlist.iter().filter(alive).take(self.config.results);
-        nearest.any(|candidate| candidate.state == State::Overdue)
+        nearest.any(|candidate| candidate.state == State::Abandoned)
     }
 
-    /// Whether at least as many peers have answered as are late. Fewer than four late peers say nothing.
+    /// Whether at least as many peers have answered as are late. Fewer than four late peers do not count.
     pub(crate) fn is_mostly_answered(&self) -> bool {
         let (mut answered, mut late) = (0, 0);
         for candidate in self.shortlist.iter() {
             match candidate.state {
                 State::Answered => answered += 1,
-                State::Slow | State::Overdue => late += 1,
+                State::Late | State::Abandoned => late += 1,
                 State::New | State::Deferred | State::Waiting | State::Failed => {}
             }
         }
         late < A_FEW || late <= answered
     }
 
-    /// The question takes longer than most: somebody else is asked in its place, but an answer still counts.
+    /// The response is late: another peer is asked as well, but the response still counts.
     pub fn on_slow(&mut self, id: NodeId) {
         if let Some(index) = self.shortlist.position(id)
             && self.shortlist[index].state == State::Waiting
         {
-            self.shortlist[index].state = State::Slow;
-            let flight = &mut self.flights[usize::from(self.shortlist[index].path)];
-            flight.pending = flight.pending.saturating_sub(1);
+            self.shortlist[index].state = State::Late;
+            let path_state = &mut self.paths[usize::from(self.shortlist[index].path)];
+            path_state.pending = path_state.pending.saturating_sub(1);
         }
     }
 
-    /// Whether somebody has answered, and all answers that are still missing take longer than most: what was asked for
-    /// is known, as far as it is not with a peer that is slow or dead.
+    /// Whether a peer has answered and all missing responses are late: further results could only come from peers that
+    /// are slow or dead.
     #[must_use]
     pub fn waits_for_slow_peers_only(&self) -> bool {
-        self.flights.iter().all(|flight| flight.pending == 0) && self.results().next().is_some()
+        self.paths.iter().all(|path_state| path_state.pending == 0) && self.results().next().is_some()
     }
 
-    /// The walk goes on as if the peer were dead. An answer still counts.
+    /// The lookup continues as if the peer were dead. A response still counts.
     pub fn on_overdue(&mut self, id: NodeId) {
-        self.settle(id, State::Overdue);
+        self.settle(id, State::Abandoned);
     }
 
-    /// The nearest peers that have answered, nearest first, at most as many as were wanted.
+    /// The nearest peers that have answered, nearest first, at most [`LookupConfig::results`].
     pub fn results(&self) -> impl Iterator<Item = Contact<A>> + '_ {
         self.shortlist
             .iter()
@@ -430,8 +437,7 @@ impl<A: Address> Lookup<A> {
             .filter_map(|candidate| self.shortlist.contact(candidate))
     }
 
-    /// The distances of the nearest peers that are known and have not failed, nearest first, whether they were asked or
-    /// not.
+    /// The distances of all known peers that have not failed, nearest first, whether they were asked or not.
     pub(crate) fn nearest(&self) -> impl Iterator<Item = Distance> + '_ {
         let left = self
             .shortlist
@@ -440,7 +446,7 @@ impl<A: Address> Lookup<A> {
         left.map(Candidate::distance)
     }
 
-    /// How many peers were asked or are known to be worth asking.
+    /// The number of peers that were asked or may be.
     #[must_use]
     pub fn known(&self) -> usize {
         self.shortlist.len()
@@ -448,35 +454,35 @@ impl<A: Address> Lookup<A> {
 
     fn ask(&mut self, index: usize) -> Step<A> {
         self.shortlist[index].state = State::Waiting;
-        self.flights[usize::from(self.shortlist[index].path)].pending += 1;
+        self.paths[usize::from(self.shortlist[index].path)].pending += 1;
         self.shortlist
             .contact(&self.shortlist[index])
             .map_or(Step::Wait, Step::Ask)
     }
 
-    /// Alpha questions at once while answers bring progress; k when alpha answers in a row brought none. Into the
-    /// region as many as it is said to take.
+    /// Whether a candidate may be asked now: alpha requests at once while responses bring progress, k after alpha
+    /// consecutive responses without progress, and `near` within the radius.
     fn has_room(&self, candidate: &Candidate<A>) -> bool {
-        let flight = self.flights[usize::from(candidate.path)];
-        let stalled = flight.idle >= self.config.parallelism;
+        let path_state = self.paths[usize::from(candidate.path)];
+        let stalled = path_state.idle >= self.config.parallelism;
         let room = if stalled {
             self.config.results
         } else {
             self.config.far
         };
-        flight.pending < room
-            || (candidate.distance() <= self.config.radius && flight.pending < self.config.near)
+        path_state.pending < room
+            || (candidate.distance() <= self.config.radius && path_state.pending < self.config.near)
     }
 
-    /// How many of the nearest may be asked: the k results, and those that take the places of the dead, so that they
-    /// have answered by the time at which that is known. An eager walk counts everybody who is slow, and of the others
-    /// as many as were dead so far; one that is not counts every other one who is slow.
+    /// How many of the nearest may be asked: k, and replacements for peers that are likely dead, so that these have
+    /// answered by the time the others fail. An eager lookup counts all late peers and expects as many failures among
+    /// the others as so far; one that is not counts half of the late peers.
     fn may_ask(&self) -> usize {
         let (mut slow, mut out, mut answered) = (0, 0, 0);
         for candidate in self.shortlist.iter() {
             match candidate.state {
-                State::Slow | State::Deferred => slow += 1,
-                State::Overdue | State::Failed => out += 1,
+                State::Late | State::Deferred => slow += 1,
+                State::Abandoned | State::Failed => out += 1,
                 State::Answered => answered += 1,
                 State::New | State::Waiting => {}
             }
@@ -485,35 +491,35 @@ impl<A: Address> Lookup<A> {
         if !self.config.eager {
             return k + usize::div_ceil(slow, 2);
         }
-        // As if half of k had answered already: the first few say little.
+        // As if half of k had answered already: the first few responses say little.
         let expected = k * out / (answered + slow + out + k / 2).max(1);
         k + slow + expected.min(k / 2)
     }
 
-    /// Moves a question in flight to its end; `None` if there was none.
-    fn settle(&mut self, id: NodeId, state: State) -> Option<(u8, Told)> {
+    /// Ends a request in flight; `None` if there was none.
+    fn settle(&mut self, id: NodeId, state: State) -> Option<(u8, Hint)> {
         let index = self.shortlist.position(id)?;
         let candidate = &mut self.shortlist[index];
         let path = candidate.path;
-        let flight = &mut self.flights[usize::from(path)];
+        let path_state = &mut self.paths[usize::from(path)];
         match candidate.state {
-            State::Waiting => flight.pending = flight.pending.saturating_sub(1),
-            State::Slow | State::Overdue => {}
+            State::Waiting => path_state.pending = path_state.pending.saturating_sub(1),
+            State::Late | State::Abandoned => {}
             State::New | State::Deferred | State::Answered | State::Failed => return None,
         }
-        let told = candidate.told;
+        let hint = candidate.hint;
         if state != State::Deferred {
             self.shortlist.resume();
         }
         self.shortlist[index].state = state;
-        Some((path, told))
+        Some((path, hint))
     }
 }
 
-/// What one look at the shortlist came to.
+/// What to do on a path.
 enum Choice {
     Ask(usize),
-    /// Somebody has not answered yet.
+    /// A response is missing.
     Wait,
     /// All that must have answered.
     Done,
@@ -523,20 +529,21 @@ fn micros(span: Duration) -> u32 {
     u32::try_from(span.as_micros()).unwrap_or(u32::MAX)
 }
 
-/// Bits by which a hop comes nearer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation.md`, hop law).
+/// Bits by which a hop comes nearer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation-results.md`, hop law).
 const BITS_PER_HOP: u64 = 5;
 
-/// With fewer late peers the half of them says nothing of the rest.
+/// With fewer late peers, half of them is no evidence about the others.
 pub(crate) const A_FEW: usize = 4;
 
-/// The most disjoint paths; d = 8 is the largest that S/Kademlia measured.
+/// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub const MAX_PATHS: usize = 8;
 
-/// Shortlist places for each result. Found by simulation of the paper's setup: with two, a lookup past a dead
-/// neighbourhood ran out of candidates; with five, none of 10,000 lookups with half of all contacts dead did.
-const SHORTLIST_PER_RESULT: usize = 5;
+/// Shortlist entries per result. With five, liars that name made-up ids next to the target push honest candidates out:
+/// where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten
+/// (`kad-sim run adversaries --small`).
+const SHORTLIST_PER_RESULT: usize = 10;
 
-/// Never fewer shortlist places than this, so that with a small k all seeds of a bootstrap fit, most of them dead.
+/// The least number of candidates, so that with a small k all seeds of a bootstrap fit, most of them dead.
 const SHORTLIST_FLOOR: usize = crate::MAX_SEEDS;
 
 #[cfg(test)]

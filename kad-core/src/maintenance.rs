@@ -1,53 +1,60 @@
-//! What a node does unasked: refresh buckets, ask the silent, hand records on, forget expired ones. Only the times are
-//! kept here.
+//! When upkeep is due: refreshing buckets, PINGing idle contacts, republishing and removing records.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
+use crate::ping_schedule::PingSchedule;
 use crate::rng::Rng;
-use crate::silence::Silence;
 use crate::{Config, Duration, ID_BITS, Instant};
 
-/// When what is due.
+/// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
+/// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of
+/// [`Config::refresh`]: a young network grows while its first nodes have nothing to look up.
+const FIRST_REFRESH: Duration = Duration::from_secs(5);
+
+/// The next time of each task, and which tasks are running.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
     pub(crate) next_expire: Instant,
     next_due: Instant,
-    /// When own records are due that end before two further scans, in whole seconds: at most as many as two pauses have.
+    /// When own records are due that expire before two further scans, in whole seconds: at most as many times as two
+    /// pauses have seconds.
     soon_due: BTreeSet<Instant>,
     pub(crate) next_refresh: Instant,
     pub(crate) next_repair: Instant,
-    /// Who of the table is asked when, because it was silent.
-    pub(crate) silence: Silence,
-    /// When a point of each bucket was last looked up, as far inwards as the table reaches.
+    /// When to ping each silent contact of the table.
+    pub(crate) silence: PingSchedule,
+    /// When a key of each bucket was last looked up, up to the nearest bucket of the table.
     looked_up: Vec<Instant>,
     /// Buckets that wait for a refresh, one bit each.
     waiting: [u64; 4],
-    /// Whether a refresh is under way; there is one at a time, so that idle nodes stay quiet.
+    /// Whether a refresh is running. There is one at a time, so that idle nodes send few packets.
     pub(crate) refreshing: bool,
-    /// Regions that are being swept, and own records that are stored again or read anew by themselves.
+    /// Regions that are being republished, and own records that are republished or read alone.
     pub(crate) replicating: usize,
-    /// Whether the store was asked for due records.
+    /// Whether the store is reading due records.
     pub(crate) scanning: bool,
-    /// Whether more records are likely due than the last scan gave.
+    /// Whether more records are likely due than the last scan returned.
     pub(crate) more_due: bool,
-    /// What this node holds is being compared with others.
+    /// Whether a comparison with other holders is running.
     pub(crate) repairing: bool,
-    /// Records for which this node is not responsible are being looked after.
+    /// Whether a comparison with other holders was ever useful: these have sent records, or had the same ones.
+    pub(crate) has_repaired: bool,
+    /// Whether a handoff to the responsible nodes is running.
     pub(crate) handing: bool,
-    /// Looks at the buckets since this node began to serve, while it is young.
+    /// Checks of the buckets since this node became a server, while it is young.
     looks: u8,
 }
 
 impl Maintenance {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
-            next_expire: now + rng.shortened(config.expire),
+            next_expire: now + rng.shortened(config.expire()),
             next_due: now + rng.shortened(scan_pause(config)),
             soon_due: BTreeSet::new(),
-            next_repair: now + rng.shortened(first_repair(config)),
-            next_refresh: now + rng.shortened(config.first_refresh.min(config.refresh)),
-            silence: Silence::new(config.refresh, now),
+            next_repair: now + rng.shortened(config.first_repair()),
+            next_refresh: now + rng.shortened(FIRST_REFRESH.min(config.refresh)),
+            silence: PingSchedule::new(config.refresh, now),
             looked_up: Vec::new(),
             waiting: [0; 4],
             refreshing: false,
@@ -55,6 +62,7 @@ impl Maintenance {
             scanning: false,
             more_due: false,
             repairing: false,
+            has_repaired: false,
             handing: false,
             looks: 0,
         }
@@ -66,22 +74,22 @@ impl Maintenance {
     }
 
     pub(crate) fn plan_expire(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
-        self.next_expire = later(now, rng.shortened(config.expire));
+        self.next_expire = later(now, rng.shortened(config.expire()));
     }
 
     pub(crate) fn plan_repair(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.next_repair = later(now, rng.shortened(config.repair));
     }
 
-    /// A node that serves from now on looks around and compares what it holds as one does that has just started.
-    pub(crate) fn begin_anew(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
+    /// Schedules the checks of a new node for one that became a server.
+    pub(crate) fn restart(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.looks = 0;
-        self.next_refresh = later(now, rng.shortened(config.first_refresh.min(config.refresh)));
-        let repair = later(now, rng.shortened(first_repair(config)));
+        self.next_refresh = later(now, rng.shortened(FIRST_REFRESH.min(config.refresh)));
+        let repair = later(now, rng.shortened(config.first_repair()));
         self.next_repair = self.next_repair.min(repair);
     }
 
-    /// When the store is asked next for records that are due.
+    /// When due records are read next.
     pub(crate) fn next_scan(&self) -> Instant {
         let soon = self.soon_due.first().copied();
         soon.map_or(self.next_due, |soon| soon.min(self.next_due))
@@ -94,12 +102,12 @@ impl Maintenance {
         }
     }
 
-    /// The next regular scan is so long from now.
+    /// Delays the next regular scan.
     pub(crate) fn put_off_scan(&mut self, now: Instant, wait: Duration) {
         self.next_due = later(now, wait);
     }
 
-    /// An own record is due after so long. One that would end before a regular scan finds it gets a scan of its own.
+    /// An own record is due after this time. One that expires before a regular scan finds it gets a scan of its own.
     pub(crate) fn scan_after(&mut self, config: &Config, now: Instant, wait: Duration) {
         if wait <= 2 * scan_pause(config) {
             let due = (now + wait).as_micros().div_ceil(1_000_000);
@@ -108,9 +116,8 @@ impl Maintenance {
         }
     }
 
-    /// Marks the buckets that want a lookup: those in which nothing was looked up for the configured time, and while
-    /// the node is young those with room, as `has_room` says. One lookup serves all from `edge` on, so of these only
-    /// the first is marked.
+    /// Marks the buckets to refresh: those without a lookup for the configured time, and while the node is young those
+    /// with room. One lookup refreshes all from `edge` on, so only the first of these is marked.
     pub(crate) fn plan_refresh(
         &mut self,
         config: &Config,
@@ -119,19 +126,13 @@ impl Maintenance {
         edge: Option<u32>,
         has_room: impl Fn(u32) -> bool,
     ) {
-        // It looks again after four times as long, until that is as long as the interval.
-        let waited = |looks: u8| {
-            config
-                .first_refresh
-                .saturating_mul(4u32.saturating_pow(looks.into()))
-        };
+        // The pauses grow by a factor of four up to the interval.
+        let waited = |looks: u8| FIRST_REFRESH.saturating_mul(4u32.saturating_pow(looks.into()));
         let young = waited(self.looks) < config.refresh;
-        // The first round is for the neighbourhood alone: nodes that joined at the same moment may have missed each
-        // other.
+        // The first check is for the neighbourhood only: nodes that joined at the same time may have missed each other.
         let first = young && self.looks == 0;
         self.looks = self.looks.saturating_add(u8::from(young));
-        // Old buckets are looked for four times in an interval, so that none waits much longer than it, also while the
-        // node is young: it may have begun to serve long after it had joined.
+        // Four checks in each interval, so that no bucket waits much longer than that.
         let pause = match young {
             true => waited(self.looks).min(config.refresh / 4),
             false => config.refresh / 4,
@@ -151,12 +152,12 @@ impl Maintenance {
         }
     }
 
-    /// Marks one bucket that wants a lookup.
+    /// Marks a bucket to refresh.
     pub(crate) fn want(&mut self, bucket: u32) {
         self.waiting[(bucket / 64) as usize] |= 1 << (bucket % 64);
     }
 
-    /// The next bucket that waits for a refresh.
+    /// The next bucket to refresh.
     pub(crate) fn take_waiting(&mut self) -> Option<u32> {
         let limb = self.waiting.iter().position(|&bits| bits != 0)?;
         let bit = self.waiting[limb].trailing_zeros();
@@ -164,7 +165,7 @@ impl Maintenance {
         Some(64 * limb as u32 + bit)
     }
 
-    /// A point of this bucket is being looked up. From `edge` on, any serves all buckets up to the deepest.
+    /// A key of this bucket is being looked up. From `edge` on, a lookup refreshes all nearer buckets.
     pub(crate) fn note_lookup(&mut self, bucket: u32, now: Instant, edge: u32, deepest: u32) {
         let deepest = deepest.min(ID_BITS - 1) as usize;
         let (first, last) = if bucket >= edge {
@@ -180,18 +181,14 @@ impl Maintenance {
     }
 }
 
-/// Due records are looked for so often; a minute, or a quarter of a shorter interval.
+/// The pause between two scans for due records: a minute, or a quarter of a shorter interval.
 fn scan_pause(config: &Config) -> Duration {
     Duration::from_secs(60)
-        .min(config.look_after / 4)
+        .min(config.repair)
         .min(config.republish / 4)
 }
 
-fn first_repair(config: &Config) -> Duration {
-    config.first_repair.min(config.repair)
-}
-
-/// A time after `now`, whatever the interval was configured to be.
+/// A time after `now`, even if an interval is configured as zero.
 fn later(now: Instant, pause: Duration) -> Instant {
     now + pause.max(Duration::from_micros(1))
 }

@@ -1,95 +1,102 @@
-//! What nodes say to each other, as values. The bytes are the business of a codec.
+//! The messages between nodes. The feature `wire` has their encoding.
 
 use alloc::vec::Vec;
 
 use crate::record::{Kind, Record, Verdict};
 use crate::{Contact, Difference, Fingerprint, Key, NodeId, Segment, UnixTime};
 
-/// The most contacts in one answer. k is at most this.
+/// Most contacts in a response. k is at most this.
 pub const MAX_CLOSER: usize = 32;
 
-/// The most records in one STORE or one answer.
+/// Most records in a STORE or a response.
 pub const MAX_RECORDS: usize = 64;
 
-/// The most bytes of records in one STORE or one answer: one record of the largest size always fits.
+/// Most bytes of records in a STORE or a response: one record of the largest size always fits.
 pub const MAX_RECORD_BYTES: usize = crate::MAX_RECORD;
 
-/// The most bytes of a card in an answer to FIND_NODE, signature and all. A card is the mutable record of a node under
-/// its own id, in which it says where it can be reached. The largest that a node makes has some 700; the rest is for
-/// later versions. So nobody can make lookups carry large records by calling them cards.
-pub const MAX_CARD_BYTES: usize = 2048;
+/// Most bytes of a peer record in a response to FIND_NODE, signature included. A peer record is the mutable record of a
+/// node under its own id, and has its addresses. The largest that a node creates has some 700 bytes; the rest is for
+/// later versions. The limit keeps large records out of lookups.
+pub const MAX_PEER_RECORD_BYTES: usize = 2048;
 
-/// The most holders that an [`Offered`] value names. The receiver may not know the first, or find it busy.
+/// Most holders that an [`Offered`] value names. The receiver may not know the first, or find it busy.
 pub const MAX_OFFER_HOLDERS: usize = 4;
 
-/// What one node asks another.
+/// A request to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// Are you there? (Kademlia paper, section 2.3.)
+    /// Checks that the peer is alive (Kademlia paper, section 2.3).
     Ping,
-    /// Which contacts do you know nearest to this point?
+    /// Asks for the nearest known contacts to a key.
     FindNode {
-        /// The point.
+        /// The key.
         target: Key,
-        /// Whether the [card](MAX_CARD_BYTES) of the node with exactly this id is wanted as well, of those who hold it.
-        card: bool,
+        /// Whether to include the [peer record](MAX_PEER_RECORD_BYTES) of the node with exactly this id, if the peer
+        /// has it.
+        peer_record: bool,
     },
-    /// Do you hold this? If not, who is nearer?
+    /// Asks for records under a key, or else for nearer contacts.
     FindValue(FindValue),
-    /// Keep these; a batch gets one verdict each, in order.
+    /// Stores records. The response has one verdict for each, in order.
     Store {
         /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry>,
     },
-    /// Hold these immutable values, which are named and not sent. The receiver extends the life of those that it has,
-    /// and fetches the others from holders that it knows. Answered as STORE is, once the values are durable;
-    /// [`Verdict::Wanted`] asks for the bytes. So a value leaves its publisher about once, whatever the number of
-    /// replicas, and renewing a value that all holders have sends none of its bytes.
+    /// Stores immutable values by name, without their bytes. The receiver extends the lifetime of those that it has,
+    /// and fetches the others from holders that it knows. It answers as to STORE, once the values are durable;
+    /// [`Verdict::Wanted`] asks for the bytes. So a publisher uploads a value about once, whatever the number of
+    /// replicas, and renews an existing value without its bytes.
     Offer {
         /// At most [`MAX_RECORDS`].
         entries: Vec<Offered>,
     },
-    /// Where does what you hold differ from what I hold? See [`summary`](crate::summary).
+    /// Asks how the records of the peer differ from those of the sender; see [`summary`](crate::summary).
     Compare {
-        /// Parts of the key space, none of which overlaps another, in ascending order, at most
-        /// [`MAX_COMPARED`](crate::summary::MAX_COMPARED); and what the asker holds there.
+        /// Segments of the key space in ascending order, without overlaps, at most
+        /// [`MAX_COMPARED`](crate::summary::MAX_COMPARED), and what the sender holds there.
         parts: Vec<(Segment, Fingerprint)>,
     },
-    /// Give me records that you told of in a [`Difference::Listed`].
+    /// Asks for records that the peer listed in a [`Difference::Listed`].
     Fetch {
-        /// Where they are.
+        /// The segment that has them.
         segment: Segment,
         /// Their marks, ascending, at most [`MAX_RECORDS`].
         marks: Vec<u128>,
     },
 }
 
-/// The question of FIND_VALUE.
+impl Request {
+    /// Whether the response is the same for every sender, and nothing is stored.
+    pub(crate) const fn is_lookup(&self) -> bool {
+        matches!(self, Self::Ping | Self::FindNode { .. } | Self::FindValue(_))
+    }
+}
+
+/// The fields of FIND_VALUE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FindValue {
     /// The key.
     pub key: Key,
-    /// The kind of record wanted.
+    /// The kind of record.
     pub kind: Kind,
-    /// Mutable: only versions from this on; an older one counts as not held.
+    /// The oldest acceptable version of a mutable record.
     pub min_seq: u64,
-    /// Provider: where a page begins. Providers come in the order of their ids, first those with greater ones than
-    /// this, and after the greatest it goes round to the smallest; this one itself is the last of all. `None` begins
-    /// with the smallest.
+    /// The start of a page of providers. Providers are sorted by id. The first is the one after this id; the smallest
+    /// follows the greatest, and this id itself comes last. `None` starts with the smallest.
     pub after: Option<NodeId>,
-    /// The records themselves, or only their digests.
+    /// Whether to return records or their digests.
     pub want: Want,
 }
 
 impl FindValue {
-    /// Where a provider comes among all that this asks for; smaller ones come first.
+    /// The position of a provider in the order of the pages; smaller ones come first.
     #[must_use]
-    pub fn turn_of(&self, provider: NodeId) -> (bool, NodeId) {
+    pub fn page_position(&self, provider: NodeId) -> (bool, NodeId) {
         (self.after.is_some_and(|after| provider <= after), provider)
     }
 }
 
-/// How much of a record is wanted.
+/// The form in which a record is requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Want {
     /// The whole record.
@@ -101,13 +108,13 @@ pub enum Want {
 /// One record of a STORE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreEntry {
-    /// The record, verified.
+    /// The verified record, or the reason why it is invalid.
     pub record: Result<Record, crate::RecordError>,
-    /// Store only if the version held is this one (0: none). A check, not an election.
+    /// Store only if this is the current version; 0 for none. Each holder checks it alone, so it is no consensus.
     pub expected: Option<u64>,
 }
 
-/// To be stored whatever is held.
+/// An entry without an expected version.
 impl From<Record> for StoreEntry {
     fn from(record: Record) -> Self {
         Self {
@@ -124,36 +131,36 @@ pub struct Offered {
     pub key: Key,
     /// When the replica may be deleted.
     pub expiry: UnixTime,
-    /// Nodes that have stored it, at most [`MAX_OFFER_HOLDERS`]. They are named by id alone: a receiver asks only
-    /// contacts of its own routing table, so that no offer can send it to a host of the sender's choice.
+    /// The ids of holders, at most [`MAX_OFFER_HOLDERS`]. There are no addresses, as a receiver asks only contacts of
+    /// its own routing table: an offer must not direct it to a host of the sender's choice.
     pub holders: Vec<NodeId>,
 }
 
-/// What a node answers.
+/// A response to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response<A> {
     /// To PING.
     Pong {
-        /// The answering node's wall clock.
+        /// The wall clock of the responder.
         unix: UnixTime,
-        /// Where it sees the asker.
+        /// The observed address of the requester.
         observed: A,
     },
-    /// To FIND_NODE: the contacts nearest to the target that it knows, k and a quarter more and at most
-    /// [`MAX_CLOSER`]; those first that it reaches fastest.
+    /// To FIND_NODE: the nearest known contacts to the target, 1.25 k and at most [`MAX_CLOSER`], sorted by round-trip
+    /// time.
     Nodes {
         /// The contacts.
         closer: Vec<Contact<A>>,
-        /// The card of the node whose id is the target, if it was wanted, is held, and has at most [`MAX_CARD_BYTES`].
-        card: Option<Record>,
+        /// The requested peer record, if the responder has it, of at most [`MAX_PEER_RECORD_BYTES`].
+        peer_record: Option<Record>,
     },
-    /// To FIND_VALUE: what it holds, and who is nearer.
+    /// To FIND_VALUE: records and nearer contacts.
     Values {
-        /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]; one at most unless providers were asked for.
+        /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]; one at most, except for providers.
         found: Vec<Found>,
-        /// Providers: ask again after this one for more. `None` if these are all, however many there are.
+        /// The provider after which the next page starts; `None` if this is the last one.
         next: Option<NodeId>,
-        /// Contacts nearer to the key; may be left out when something was found.
+        /// Contacts nearer to the key. May be empty if there are records.
         closer: Vec<Contact<A>>,
     },
     /// To STORE and OFFER.
@@ -170,42 +177,51 @@ pub enum Response<A> {
     },
     /// To FETCH.
     Fetched {
-        /// Of the records that were asked for those that are there and fit into the answer, at most [`MAX_RECORDS`] and
-        /// [`MAX_RECORD_BYTES`]. The first always fits, so whoever asks again for those that are missing comes to an
-        /// end.
+        /// The requested records that exist and fit into the response, at most [`MAX_RECORDS`] and
+        /// [`MAX_RECORD_BYTES`]. The first always fits, so repeated requests for the remaining ones come to an end.
         records: Vec<Record>,
     },
-    /// The request was not carried out.
+    /// The request was refused.
     Rejected(Rejection),
 }
 
-/// One thing that was found.
+impl<A> Response<A> {
+    /// The contacts in the response.
+    pub fn contacts_mut(&mut self) -> &mut [Contact<A>] {
+        match self {
+            Self::Nodes { closer, .. } | Self::Values { closer, .. } | Self::Stored { closer, .. } => closer,
+            Self::Pong { .. } | Self::Compared { .. } | Self::Fetched { .. } | Self::Rejected(_) => &mut [],
+        }
+    }
+}
+
+/// One result of FIND_VALUE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Found {
     /// A verified record.
     Record(Record),
-    /// A holder's claim of what it has.
+    /// The digest of a record, as the holder claims.
     Digest {
         /// The version.
         seq: u64,
-        /// As [`Record::digest`](crate::Record::digest) gives it.
+        /// See [`Record::digest`](crate::RawRecord::digest).
         digest: [u8; 32],
     },
 }
 
-/// Why a request was not carried out.
+/// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Rejection {
-    /// A request of a kind that this node does not know. It never closes the connection.
+    /// A kind of request that the node does not support. The connection stays open.
     Unsupported,
-    /// Too much to do; ask again later.
+    /// The node is overloaded; try again later.
     Busy,
-    /// The request could not be read.
+    /// The request is malformed.
     Malformed,
-    /// This node is read-only: it stores nothing for others.
+    /// The node is in client mode.
     ReadOnly,
-    /// This node routes, and stores nothing for others.
+    /// The node answers lookups, but stores nothing for others.
     StoresNothing,
 }
 
@@ -213,14 +229,14 @@ pub enum Rejection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Failure {
-    /// Nobody answered there.
+    /// No node answered at the address.
     Unreachable,
-    /// Somebody else answered there.
+    /// Another node answered at the address.
     WrongIdentity,
-    /// It is there and refused for now.
+    /// The peer is alive, but refused the request for now.
     Busy,
-    /// What it sent makes no sense.
+    /// The response is invalid.
     Malformed,
-    /// Our own side failed, or the transport is closed: says nothing about the contact.
+    /// The transport of this node failed or is closed. It says nothing about the peer.
     Local,
 }

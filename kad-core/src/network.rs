@@ -1,17 +1,17 @@
-//! Which network a node belongs to.
+//! The network that a node belongs to.
 
 use core::fmt;
 
 use crate::{Duration, Key, crypto};
 
-/// What every member of a network must agree on; two networks that differ in any of it never talk to each other.
+/// The parameters on which all nodes of a network agree. Nodes with different ones belong to different networks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parameters {
-    /// Contacts per bucket and holders per record. Default 20 (Kademlia paper, section 2.2).
+    /// Contacts of a bucket and replicas of a record. Default 20 (Kademlia paper, section 2.2).
     pub k: u16,
-    /// Leading zero bits that the puzzle hash of a server's id must have. Default 0.
+    /// Leading zero bits that the puzzle hash of the id of a server needs. Default 0.
     pub puzzle_bits: u8,
-    /// The longest life of a record, `expiry - issued`. Default 7 days.
+    /// The longest lifetime of a record, `expiry - issued`. Default 7 days.
     pub max_lifetime: Duration,
     /// The largest value in bytes. Default 64 KiB; never more than [`MAX_VALUE`](crate::MAX_VALUE).
     pub max_value: u32,
@@ -28,12 +28,12 @@ impl Default for Parameters {
     }
 }
 
-/// A hash of a network's name and parameters. Signatures are bound to it, and the transport's handshake names it.
+/// The hash of the name and the parameters of a network. Signatures cover it, and handshakes compare it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct NetworkId([u8; 32]);
 
 impl NetworkId {
-    /// The network of this name whose members agree on these parameters.
+    /// The network with this name and these parameters.
     #[must_use]
     pub fn new(name: &str, parameters: &Parameters) -> Self {
         Self(crypto::hash(
@@ -54,7 +54,7 @@ impl NetworkId {
         &self.0
     }
 
-    /// The first eight bytes: enough for a handshake to keep networks apart.
+    /// The first eight bytes, for handshakes.
     #[must_use]
     pub const fn short(&self) -> u64 {
         Key::from_bytes(self.0).to_limbs()[0]

@@ -1,4 +1,4 @@
-//! What the state machine wants done.
+//! Outputs of the state machine.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -9,213 +9,214 @@ use crate::{
     Response, Segment, Slot, Source, StoreEntry, StoreId, UnixTime,
 };
 
-/// One effect, as data.
+/// Something that the driver has to do, or an event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<A> {
-    /// Ask a peer. Owes one [`Input::Response`](crate::Input::Response) or [`Input::Failure`](crate::Input::Failure),
-    /// unless cancelled.
+    /// Send a request to a peer. The driver passes one [`Input::Response`](crate::Input::Response) or
+    /// [`Input::Failure`](crate::Input::Failure) for it, unless it is cancelled.
     Request {
-        /// Names it in the answer.
+        /// Names the request in its response.
         id: RequestId,
-        /// Whom.
+        /// The peer.
         to: Contact<A>,
-        /// What.
+        /// The request.
         request: Request,
     },
-    /// The answer is no longer waited for; nothing is owed.
+    /// The core no longer waits for this response; the driver may drop the request.
     Cancel {
         /// The request.
         id: RequestId,
     },
-    /// Answer a peer.
+    /// Send a response to a peer.
     Response {
-        /// Which of its requests.
+        /// The request of the peer.
         reply_to: ReplyId,
-        /// The answer.
+        /// The response.
         response: Response<A>,
     },
-    /// Do something with the store. Owes one [`Input::Store`](crate::Input::Store).
+    /// Execute an operation on the store. The driver passes one [`Input::Store`](crate::Input::Store) with the reply.
     Store {
-        /// Names it in the reply.
+        /// Names the operation in its reply.
         id: StoreId,
-        /// What.
+        /// The operation.
         op: StoreOp,
     },
-    /// Tell the application.
+    /// An event for the application.
     Event(Event<A>),
 }
 
-/// What the store is asked to do.
+/// An operation on the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreOp {
-    /// Look something up.
+    /// Read records.
     Get {
-        /// What; for providers a page of at most [`MAX_RECORDS`](crate::MAX_RECORDS) and
+        /// The records; for providers a page of at most [`MAX_RECORDS`](crate::MAX_RECORDS) and
         /// [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES).
         query: FindValue,
     },
-    /// Keep records, each judged by [`judge`](crate::record::judge).
+    /// Store records, each according to [`judge`](crate::record::judge).
     Put {
-        /// The records; only those that verified.
+        /// The records. None of them is an error here.
         entries: Vec<StoreEntry>,
-        /// When they are due to be handed on. A put that is not `own` never moves an own record's due time to later, or
-        /// others who hand it on would put off its renewal for ever.
+        /// When they are due to be republished. A put that is not `own` must not postpone the due time of an own
+        /// record, or copies from other holders would postpone it forever.
         due: UnixTime,
-        /// Whether this node published them. What is not `own` stays the node's own where it takes the place of an own
-        /// record.
+        /// Whether this node published them. An own record stays own when a put that is not `own` replaces it.
         own: bool,
-        /// The peer that sent or offered them; [`Source::UNKNOWN`] for what repair has fetched, and for what
-        /// nobody sent: own records, and copies of what this node puts.
+        /// The peer that sent or offered them; [`Source::UNKNOWN`] for own records, and for those that repair fetched.
         source: Source,
-        /// That peer's id: what it sends of its own counts for it, whoever has handed the same on before.
+        /// The id of that peer. A record that it publishes itself counts for it, whichever peer sent the same before.
         sender: Option<NodeId>,
     },
-    /// Records whose time has come, in the order of their slots. Those of the node's own that it can give a new life to
-    /// have got it: a driver that holds the key of a signed record signs it anew here.
+    /// Read the records that are due, in the order of their slots. The driver renews the node's own: immutable records
+    /// get at least the lifetime that they were stored with, and signed records a new version if it has the key.
     Due(Due),
-    /// What is held in each of these parts of the key space.
+    /// Summarize the records in each of these segments of the key space.
     Summarize {
-        /// Which.
+        /// The segments.
         segments: Vec<Segment>,
     },
-    /// How what is held differs from what somebody else holds.
+    /// Compare the records of this node with those of a peer.
     Compare {
-        /// The parts, and what the other one holds there.
+        /// The segments, and what the peer holds there.
         parts: Vec<(Segment, Fingerprint)>,
     },
-    /// Which of these are not held.
+    /// Find out which of these records the store lacks.
     Missing {
-        /// Where.
+        /// The segment that has them.
         segment: Segment,
         /// Their marks.
         marks: Vec<u128>,
     },
-    /// Records of a part: those with these marks, or those without.
+    /// Read records of a segment.
     Fetch {
-        /// Where.
+        /// The segment.
         segment: Segment,
         /// Marks, ascending.
         marks: Vec<u128>,
-        /// Whether those that have one of the marks are wanted, or those that have none.
+        /// Whether to read the records with one of these marks, or all others.
         listed: bool,
     },
     /// Remove expired records, at most `limit`.
     Expire {
-        /// Now.
+        /// The time.
         now: UnixTime,
-        /// How many at most.
+        /// Most records to remove.
         limit: usize,
     },
 }
 
-/// Which records are asked for that are due.
+/// Selects records that are due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Due {
     /// Only keys with this prefix.
     pub within: Prefix,
-    /// Only what comes after this slot.
+    /// Only records after this slot.
     pub after: Option<Slot>,
-    /// Only what this node published.
+    /// Only records that this node published.
     pub own: bool,
-    /// What is due at this time or before.
+    /// Only records that are due at this time or before.
     pub by: UnixTime,
-    /// And what is due at this time or later: no record waits for so long, so a clock that was ahead has dated it.
+    /// Also records that are due at this time or later. No record waits that long, so the clock was ahead when the due
+    /// time was set.
     pub or_from: UnixTime,
-    /// How many at most.
+    /// Most records to read.
     pub limit: usize,
 }
 
-/// Something the application may want to know.
+/// An event for the application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A query has ended; each ends exactly once, unless it was cancelled.
+    /// A query has ended. Each query ends exactly once, unless it is cancelled.
     QueryFinished {
         /// The query.
         query: QueryId,
-        /// What came of it.
-        outcome: Outcome<A>,
-        /// What it took.
-        effort: Effort,
+        /// Its result.
+        outcome: Result<Outcome<A>, QueryError>,
+        /// Its cost.
+        effort: QueryStats,
     },
-    /// The node's neighbourhood answered: it can be found and can find others. Its far buckets may still be filling.
+    /// The nearest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
     Joined {
         /// Contacts in the table.
         contacts: usize,
     },
-    /// A contact of the table was heard at another address: it has answered there, and that address counts from now on,
-    /// or it has said from there that it only asks. The driver says whether it is still at the former one, with
-    /// [`Input::Stays`](crate::Input::Stays) or [`Input::Gone`](crate::Input::Gone).
+    /// A contact of the table has used another address. It has answered there, and the table has that address now; or
+    /// it has sent a request in client mode from there. The driver may check the former address, and report the result
+    /// with [`Input::Stays`](crate::Input::Stays) or [`Input::Gone`](crate::Input::Gone).
     ContactMoved {
-        /// Where it was.
+        /// The contact at its former address.
         from: Contact<A>,
-        /// Where it was heard.
+        /// The contact at the other address.
         to: Contact<A>,
     },
-    /// A peer knows a node with the id of this one at another address than the one at which it sees this one. It is
-    /// this node, if it has several addresses, or a second node with its key.
+    /// A peer has a contact with the id of this node, at an address that differs from the observed one. This node may
+    /// have several addresses, or a second node may have the same key.
     OwnIdSeen(Contact<A>),
-    /// The last contact is gone. The driver should bootstrap again, and go on trying.
+    /// The last contact has left the table. The driver should bootstrap until it succeeds.
     Isolated,
     /// A contact entered the table.
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// A [`Command::Store`](crate::Command::Store) that ended when enough had acknowledged has told the others as well.
+    /// The requests that a [`Command::Store`](crate::Command::Store) left in the background have ended.
     Placed {
-        /// The query, which has ended before.
+        /// The query, which ended earlier.
         query: QueryId,
-        /// What came of it in the end: an [`Outcome::Stored`].
+        /// The final result: an [`Outcome::Stored`].
         outcome: Outcome<A>,
-        /// What it took, all in all.
-        effort: Effort,
+        /// The total cost.
+        effort: QueryStats,
     },
-    /// This node's wall clock is wrong, by what most of its contacts say: records may be refused, here or elsewhere.
-    /// Told once, until [`ClockRight`](Self::ClockRight).
+    /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
+    /// Emitted once until [`ClockRight`](Self::ClockRight).
     ClockOff {
         /// As [`Stats::clock_offset`](crate::Stats::clock_offset).
         offset: i64,
     },
     /// The wall clock is right again.
     ClockRight,
-    /// A signed record of this node's own nears its end and wants a new version.
+    /// A signed record of this node expires soon and needs a new version.
     RepublishDue(Record),
 }
 
-/// What came of a query.
+/// The result of a query that has not failed, with a variant for each command.
 #[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Outcome<A> {
-    /// To [`Command::FindNode`](crate::Command::FindNode): the nearest that answered, nearest first.
+    /// To [`Command::FindNode`](crate::Command::FindNode): the nearest nodes that answered, nearest
+    /// first.
     Closest(Vec<Contact<A>>),
     /// To [`Command::Locate`](crate::Command::Locate).
     Located {
-        /// The nearest that answered, nearest first; the node itself is the first if it serves.
+        /// The nearest nodes that answered, nearest first. The node itself comes first if it is in server mode.
         closest: Vec<Contact<A>>,
-        /// The newest version of its card that any of those asked, or the own store, had; it may be a deletion.
-        card: Option<Record>,
+        /// The newest version of its peer record that this node and those asked have. It may be a deletion.
+        peer_record: Option<Record>,
     },
     /// To [`Command::FindValue`](crate::Command::FindValue).
     Found {
-        /// What was found: one record at most unless providers were gathered, none for a census.
+        /// At most one record, except for providers; none for [`Read::Census`](crate::Read::Census).
         records: Vec<Record>,
-        /// Who said to hold it.
+        /// The nodes that reported a replica.
         holders: Vec<Holder<A>>,
     },
     /// To [`Command::Store`](crate::Command::Store).
     Stored {
-        /// Who acknowledged.
+        /// The nodes that acknowledged the record.
         holders: Vec<Contact<A>>,
-        /// Whether this node is one of the nearest and keeps a copy itself.
+        /// Whether this node is one of the nearest, and stores a replica itself.
         local: bool,
-        /// What the own store said of the copy that this node was to keep as its own; `None` if it was to keep none, or
-        /// has not been asked yet.
+        /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has
+        /// not answered yet.
         kept: Option<Verdict>,
-        /// Who refused, and why.
+        /// The nodes that refused the record, and the reasons.
         refused: Vec<(Contact<A>, Verdict)>,
     },
     /// To [`Command::StoreMany`](crate::Command::StoreMany): one for each record, in order.
     StoredMany {
-        /// What became of each.
+        /// The result for each record.
         placements: Vec<Placement<A>>,
     },
     /// To [`Command::Bootstrap`](crate::Command::Bootstrap).
@@ -225,54 +226,53 @@ pub enum Outcome<A> {
     },
     /// To [`Command::Ping`](crate::Command::Ping).
     Pong {
-        /// The peer's wall clock.
+        /// The wall clock of the peer.
         unix: UnixTime,
-        /// Where the peer sees us.
+        /// The address of this node as the peer observes it.
         observed: A,
-        /// How long the answer took, dialling included.
+        /// The time until the response, including that to connect.
         took: Duration,
     },
     /// To [`Command::Ask`](crate::Command::Ask).
-    Told {
-        /// What the contact told, in its order, at most [`MAX_CLOSER`](crate::MAX_CLOSER); hearsay, not filtered.
+    Contacts {
+        /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::MAX_CLOSER).
         closer: Vec<Contact<A>>,
-        /// The round trip as the driver gave it, without the time to dial; if it gave none, since the request was sent.
+        /// The round-trip time from the driver, which excludes that to connect; without one, the time since the
+        /// request.
         took: Duration,
     },
-    /// To [`Command::HandOver`](crate::Command::HandOver).
-    HandedOver {
-        /// Records that were missing elsewhere and are not any more.
+    /// To [`Command::HandOff`](crate::Command::HandOff).
+    HandedOff {
+        /// Records that other nodes lacked and now have.
         records: u64,
     },
-    /// It could not be done.
-    Failed(QueryError),
 }
 
-/// What became of one of many records.
+/// The result of storing one of many records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement<A> {
-    /// Who acknowledged.
+    /// The nodes that acknowledged the record.
     pub holders: Vec<Contact<A>>,
-    /// Whether this node is one of the nearest and keeps a copy itself.
+    /// Whether this node is one of the nearest, and stores a replica itself.
     pub local: bool,
-    /// What the own store said of the copy that this node was to keep as its own; `None` if it was to keep none, or has
-    /// not been asked yet.
+    /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has not
+    /// answered yet.
     pub kept: Option<Verdict>,
-    /// Who refused, and why.
+    /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
-    /// Whether nobody was sent it because it wants a lookup of its own, by [`Command::Store`](crate::Command::Store):
-    /// the nodes nearest to it are a crowd, or the time was up before its turn came.
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
+    /// nodes look like a Sybil cluster, or the query ran out of time.
     pub alone: bool,
 }
 
-/// A node that said what it holds.
+/// A node that reported a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder<A> {
     /// The node; `None` if it is this one.
     pub contact: Option<Contact<A>>,
     /// The version it holds.
     pub seq: u64,
-    /// The digest of what it holds.
+    /// The digest of its replica.
     pub digest: [u8; 32],
 }
 
@@ -280,16 +280,16 @@ pub struct Holder<A> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum QueryError {
-    /// The table is empty: this node has not joined, or has lost everyone.
+    /// The routing table is empty.
     NoContacts,
-    /// As many queries as [`Config::max_queries`](crate::Config::max_queries) are under way.
+    /// [`Config::max_queries`](crate::Config::max_queries) queries are running.
     TooMany,
-    /// Nobody that was asked answered.
+    /// No peer answered.
     Unanswered,
-    /// The one that was asked is there, but was busy, refused, or said something else.
+    /// The peer answered, but refused the request or sent an invalid response.
     Refused,
-    /// The one contact was not asked: too many of its host or site are being dialled or were found dead, this node's
-    /// own side failed, or it is this node itself. It says nothing about the contact.
+    /// The request was not sent: dial limits of the peer's address group are reached, the transport of this node
+    /// failed, or the contact is this node. It says nothing about the peer.
     NotAsked,
 }
 
@@ -298,63 +298,63 @@ impl core::fmt::Display for QueryError {
         f.write_str(match self {
             Self::NoContacts => "this node knows no other node",
             Self::TooMany => "too many queries are under way",
-            Self::Unanswered => "nobody answered",
+            Self::Unanswered => "no node answered",
             Self::Refused => "the node is there and refused",
-            Self::NotAsked => "the node was not asked; it may be later",
+            Self::NotAsked => "the node was not asked; try again later",
         })
     }
 }
 
 impl core::error::Error for QueryError {}
 
-/// What a query took.
+/// The cost of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Effort {
+pub struct QueryStats {
     /// Requests sent.
     pub requests: u32,
     /// Requests that failed.
     pub failures: u32,
-    /// From the command to the end.
+    /// From the start to the end of the query.
     pub took: Duration,
-    /// From the command until the nearest of all that answered had done so. A lookup then goes on, because it is known
-    /// only later that nobody is nearer. Zero where nobody answered, or nothing was looked up.
+    /// From the start of the query to the response of the nearest node. The lookup continues after that, until it knows
+    /// that no node is nearer. Zero without a response or a lookup.
     pub nearest_after: Duration,
-    /// Hops to the nearest node that answered, or to the holder that ended a read: 1 for a contact of the own table, 0
-    /// if nobody answered.
+    /// Hops to the nearest node that answered, or to the holder that ended a read: 1 for a contact of this node's
+    /// table, 0 without a response.
     pub hops: u8,
-    /// Whether it ran into [`Config::query_timeout`](crate::Config::query_timeout) and ended with what it had.
+    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).
     pub timed_out: bool,
 }
 
-/// The effects of one input, in order. The caller owns it, so that any number of machines can share one.
+/// A queue of outputs. The caller owns it, so that any number of nodes can share one.
 #[derive(Debug, Clone)]
 pub struct Outbox<A>(VecDeque<Output<A>>);
 
 impl<A> Outbox<A> {
-    /// An empty one.
+    /// An empty queue.
     #[must_use]
     pub const fn new() -> Self {
         Self(VecDeque::new())
     }
 
-    /// The next effect to carry out.
+    /// Removes the next output.
     pub fn pop(&mut self) -> Option<Output<A>> {
         self.0.pop_front()
     }
 
-    /// How many wait.
+    /// Number of outputs.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether none waits.
+    /// Whether there are no outputs.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The effects, without taking them.
+    /// The outputs, first to last.
     pub fn iter(&self) -> impl Iterator<Item = &Output<A>> {
         self.0.iter()
     }

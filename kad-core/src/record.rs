@@ -1,21 +1,22 @@
-//! Records: everything that the network stores, verified before anybody sees it.
+//! Records: all that the network stores.
 //!
-//! The bytes of a record are laid out by hand here (`docs/protocol.md` draws them) and are the same on the wire, on
-//! disk and under the signature. There are two types, and the road between them is one function:
+//! The bytes of a record are the same in messages, on disk and under the signature; `docs/protocol.md` specifies them.
+//! There are two types, and [`Record::verify`] turns one into the other:
 //!
 //! ```text
 //!   bytes ──RawRecord::parse──►  RawRecord  ──Record::verify──►  Record
 //!            (layout only)       from a disk     (hash, signature, dates)    what the core handles
 //! ```
 //!
-//! A [`Record`] can only be had by signing it or by verifying it, so code that holds one need not check again. The
-//! verification costs a hash (immutable) or a signature check (about 50 µs); do it on the task that received the bytes.
+//! A [`Record`] exists only after signing or verifying it, so no code needs to check it again. Verification takes a
+//! hash (immutable) or a signature check (about 50 µs), so do it on the task that received the bytes.
 
 mod error;
 mod layout;
 mod precedence;
 
 use core::fmt;
+use core::ops::Deref;
 
 use bytes::Bytes;
 
@@ -28,26 +29,26 @@ use crate::{Duration, Key, NetworkId, NodeId, Parameters, UnixTime};
 /// The largest value of a record in bytes, 64 KiB.
 pub const MAX_VALUE: usize = 64 * 1024;
 
-/// The largest payload of a provider record in bytes: room for a few addresses.
+/// The largest payload of a provider record in bytes, enough for a few addresses.
 pub const MAX_PROVIDER_PAYLOAD: usize = 1024;
 
-/// How far ahead of our clock a record may have been issued, ten minutes: people's clocks are that wrong.
+/// How far in the future a record may have been issued: 10 min, as computer clocks differ by that much.
 pub const MAX_CLOCK_SKEW: Duration = Duration::from_secs(600);
 
-/// The kinds of record; the numbers are those of the wire.
+/// The kinds of record, with their numbers in messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Kind {
-    /// The key is the hash of the value: it proves itself, and anyone may store it.
+    /// The key is the hash of the value, so any node can store and verify it.
     Immutable = 0,
-    /// The key is the hash of a public key and a salt: its owner signs each version.
+    /// The key is the hash of a public key and a salt. The owner signs each version.
     Mutable = 1,
-    /// "I have this": one signed record for each provider of a key.
+    /// An announcement that a node provides what the key names, signed by that node.
     Provider = 2,
 }
 
 impl Kind {
-    /// The kind with this number on the wire.
+    /// The kind with this number in messages.
     #[must_use]
     pub const fn from_u8(number: u8) -> Option<Self> {
         match number {
@@ -62,12 +63,12 @@ impl Kind {
 /// How many nodes hold a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum ReplicaClass {
-    /// k of them.
+    /// k nodes.
     #[default]
     All,
     /// Half of k.
     Half,
-    /// A quarter of k: enough for the chunks of a file that parity chunks make up for.
+    /// A quarter of k, for erasure-coded files, whose parity chunks replace lost ones.
     Quarter,
 }
 
@@ -75,7 +76,7 @@ impl ReplicaClass {
     /// All classes.
     pub const EACH: [Self; 3] = [Self::All, Self::Half, Self::Quarter];
 
-    /// The number of nodes where those of [`All`](Self::All) have so many; rounded up.
+    /// The number of nodes if [`All`](Self::All) has `all`, rounded up.
     #[must_use]
     pub const fn of(self, all: usize) -> usize {
         match self {
@@ -86,13 +87,13 @@ impl ReplicaClass {
     }
 }
 
-/// What the value of an immutable record is, and how many nodes hold it. Its key is the hash of both, so a chunk of a
-/// file can never be taken for an index, and no node can change how many others hold a value.
+/// The type of the value of an immutable record, and how many nodes hold it. The key is the hash of both, so no peer
+/// can pass a chunk of a file as an index, or change the number of replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Content {
     /// Bytes of the application, or a chunk of a file.
     Plain(ReplicaClass),
-    /// A node of the tree that a large file is stored as. k nodes hold it.
+    /// A node of the tree of a large file. k nodes hold it.
     FileIndex,
 }
 
@@ -100,7 +101,7 @@ impl Content {
     /// Bytes of the application that k nodes hold.
     pub const PLAIN: Self = Self::Plain(ReplicaClass::All);
 
-    /// The number on the wire.
+    /// The number in messages.
     #[must_use]
     pub const fn to_u8(self) -> u8 {
         match self {
@@ -111,7 +112,7 @@ impl Content {
         }
     }
 
-    /// The content with this number on the wire.
+    /// The content with this number in messages.
     #[must_use]
     pub const fn from_u8(number: u8) -> Option<Self> {
         match number {
@@ -133,10 +134,10 @@ impl Content {
     }
 }
 
-/// Where a record is kept: newer versions of the same record go to the same slot.
+/// Identifies a record in a store. All versions of a record have the same slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot {
-    /// The key; first, so that slots sort along the key space.
+    /// The key. It comes first, so that slots sort by key.
     pub key: Key,
     /// The kind of record.
     pub kind: Kind,
@@ -144,12 +145,12 @@ pub struct Slot {
     pub provider: NodeId,
 }
 
-/// What a network demands of its records.
+/// The rules of a network for its records.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
     /// The network that signatures must name.
     pub network: NetworkId,
-    /// The longest life of a record.
+    /// The longest lifetime of a record.
     pub max_lifetime: Duration,
     /// The largest value in bytes.
     pub max_value: usize,
@@ -220,7 +221,7 @@ impl Record {
         Self::verify(RawRecord::mutable(&owner.public(), version, sign)?, rules, now)
     }
 
-    /// The announcement that `provider` has what `key` names, with a payload of its own (addresses, for instance).
+    /// The announcement that `provider` has what the key names, with an optional payload such as addresses.
     ///
     /// # Errors
     /// [`RecordError::TooLarge`] (payload), [`RecordError::BadLifetime`] or [`RecordError::Expired`].
@@ -239,10 +240,10 @@ impl Record {
         )
     }
 
-    /// Checks everything that a record must prove: sizes, dates, and the hash or the signature.
+    /// Verifies a record: sizes, dates, and the hash or the signature.
     ///
     /// # Errors
-    /// Says what did not hold; see [`RecordError`].
+    /// The first check that failed; see [`RecordError`].
     pub fn verify(raw: RawRecord, rules: &Rules, now: UnixTime) -> Result<Self, RecordError> {
         if raw.value().len() > rules.max_value {
             return Err(RecordError::TooLarge);
@@ -277,7 +278,7 @@ impl Record {
         Ok(Self { raw, key })
     }
 
-    /// The same immutable value with a new life; signed records carry their dates and are returned as they are.
+    /// The same immutable value with a new expiry. Signed records contain theirs and are returned unchanged.
     #[must_use]
     pub fn renewed(&self, expiry: UnixTime) -> Self {
         match self.kind() {
@@ -289,31 +290,13 @@ impl Record {
         }
     }
 
-    /// The kind of record.
-    #[must_use]
-    pub fn kind(&self) -> Kind {
-        self.raw.kind()
-    }
-
-    /// What the value of an immutable record is; [`Content::PLAIN`] for the other kinds.
-    #[must_use]
-    pub fn content(&self) -> Content {
-        self.raw.content()
-    }
-
-    /// How many nodes hold it.
-    #[must_use]
-    pub fn replicas(&self) -> ReplicaClass {
-        self.content().replicas()
-    }
-
-    /// The key under which it is found.
+    /// The key.
     #[must_use]
     pub const fn key(&self) -> Key {
         self.key
     }
 
-    /// Where it is kept.
+    /// The slot of the record in a store.
     #[must_use]
     pub fn slot(&self) -> Slot {
         let provider = match self.kind() {
@@ -329,64 +312,25 @@ impl Record {
         }
     }
 
-    /// The value, or a provider's payload; empty for a tombstone. Shares the record's memory.
+    /// The value, or the payload of a provider; empty for a tombstone. Shares the memory of the record.
     #[must_use]
     pub fn value(&self) -> Bytes {
         self.raw.value_bytes()
     }
 
-    /// The owner or the provider; `None` for immutable records, which have none.
-    #[must_use]
-    pub fn author(&self) -> Option<PublicKey> {
-        self.raw.signed().map(|signed| signed.author)
-    }
-
-    /// The version of a mutable record; for providers the second at which it was issued, 0 for immutable records.
-    #[must_use]
-    pub fn seq(&self) -> u64 {
-        self.raw.seq()
-    }
-
-    /// When its author says to have signed it; `None` for immutable records, which nobody signs.
-    #[must_use]
-    pub fn issued(&self) -> Option<UnixTime> {
-        self.raw.signed().map(|signed| signed.issued)
-    }
-
-    /// The owner's name for a mutable record; empty for the other kinds.
-    #[must_use]
-    pub fn salt(&self) -> &[u8] {
-        self.raw.salt()
-    }
-
-    /// Whether this deletes (mutable) or withdraws (provider) what was there.
-    #[must_use]
-    pub fn is_tombstone(&self) -> bool {
-        self.raw.signed().is_some_and(|signed| signed.tombstone)
-    }
-
-    /// When its life ends.
-    #[must_use]
-    pub const fn expiry(&self) -> UnixTime {
-        self.raw.expiry()
-    }
-
-    /// The canonical bytes, as they travel and are kept.
-    #[must_use]
-    pub const fn as_bytes(&self) -> &Bytes {
-        self.raw.as_bytes()
-    }
-
-    /// The same as bytes with an expiry, for a store or a codec.
+    /// The bytes with the expiry, for a store or a codec.
     #[must_use]
     pub const fn as_raw(&self) -> &RawRecord {
         &self.raw
     }
+}
 
-    /// A short form by which two holders see whether they have the same.
-    #[must_use]
-    pub fn digest(&self) -> [u8; 32] {
-        self.raw.digest()
+/// A record has the fields of its bytes.
+impl Deref for Record {
+    type Target = RawRecord;
+
+    fn deref(&self) -> &RawRecord {
+        &self.raw
     }
 }
 
@@ -401,32 +345,32 @@ impl fmt::Debug for Record {
     }
 }
 
-/// What the owner of a mutable record says in one version of it.
+/// One version of a mutable record.
 #[derive(Debug, Clone, Copy)]
 pub struct MutableVersion<'a> {
-    /// Tells the records of one owner apart, at most [`MAX_SALT`] bytes. The empty salt is the node's own card: its key
-    /// is the owner's node id.
+    /// Distinguishes the records of one owner, at most [`MAX_SALT`] bytes. The empty salt is that of the peer record,
+    /// whose key is the node id of the owner.
     pub salt: &'a [u8],
-    /// Grows with every version.
+    /// The sequence number, which grows with each version.
     pub seq: u64,
-    /// When this version was made.
+    /// The time at which this version was signed.
     pub issued: UnixTime,
-    /// When it ends. A tombstone must live exactly the network's longest lifetime.
+    /// The time at which it expires. A tombstone needs exactly the longest lifetime of the network.
     pub expiry: UnixTime,
-    /// The value, or `None` to delete.
+    /// The value, or `None` to delete the record.
     pub value: Option<&'a [u8]>,
 }
 
-/// What a provider says of a key.
+/// The announcement of a provider.
 #[derive(Debug, Clone, Copy)]
 pub struct Announcement<'a> {
-    /// What is provided.
+    /// The key of what it provides.
     pub key: Key,
-    /// When this was said; the newest counts.
+    /// The time of the signature. The newest announcement wins.
     pub issued: UnixTime,
-    /// When it ends. A withdrawal must live exactly the network's longest lifetime.
+    /// The time at which it expires. A withdrawal needs exactly the longest lifetime of the network.
     pub expiry: UnixTime,
-    /// What the provider adds, at most [`MAX_PROVIDER_PAYLOAD`] bytes, or `None` to withdraw.
+    /// A payload of at most [`MAX_PROVIDER_PAYLOAD`] bytes, or `None` to withdraw the announcement.
     pub payload: Option<&'a [u8]>,
 }
 
@@ -436,7 +380,7 @@ pub fn immutable_key(content: Content, value: &[u8]) -> Key {
     Key::from_bytes(crypto::hash(Domain::ImmutableValue, &[&[content.to_u8()], value]))
 }
 
-/// The key of the mutable record that `owner` has under `salt`. The empty salt names the owner's own card.
+/// The key of the mutable record that `owner` has under `salt`. The empty salt is that of the peer record.
 #[must_use]
 pub fn mutable_key(owner: &PublicKey, salt: &[u8]) -> Key {
     match salt {
@@ -445,7 +389,7 @@ pub fn mutable_key(owner: &PublicKey, salt: &[u8]) -> Key {
     }
 }
 
-/// What the owner signs: a hash over the network, the key and every byte before the signature.
+/// The signed message: a hash of the network, the key and all bytes before the signature.
 fn signed_digest(network: &NetworkId, key: Key, unsigned: &[u8]) -> [u8; 32] {
     crypto::hash(
         Domain::RecordSignature,

@@ -1,45 +1,45 @@
-//! Fair shares of something limited: when it is full, the address group that holds most gives way.
+//! Fair shares of a limited resource: when it is full, the address group with the largest share loses a place.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::array;
 
 use crate::Source;
 
-/// What address groups hold of something limited, such as connections, relayed sessions or records.
+/// The shares of address groups in a limited resource, such as connections, relayed sessions or records.
 ///
-/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So a host with a
-/// whole prefix gets the share of one group, and within that group its largest holder gives way.
+/// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
+/// whole prefix has the share of one group, and within a group the largest part loses first.
 ///
-/// What has no sender ([`Source::UNKNOWN`]) counts as nothing, until it is more than half of all.
+/// The share without a sender ([`Source::UNKNOWN`]) counts only if it is more than half of the total.
 #[derive(Debug, Default)]
 pub struct Shares {
     total: u64,
     amounts: BTreeMap<u64, u64>,
-    /// Each group with the one around it in front, and its amount: the largest part of a group is the last of its range.
+    /// `(wider group, amount, group)`, so that the largest part of a group is the last one in its range.
     ranking: BTreeSet<(u64, u64, u64)>,
 }
 
-/// Around the widest groups.
+/// The parent of the widest groups.
 const ROOT: u64 = u64::MAX;
 
 impl Shares {
-    /// The sender holds so much more.
+    /// Adds to the share of a sender.
     pub fn add(&mut self, source: Source, amount: u64) {
         self.change(source, |held| held.saturating_add(amount));
     }
 
-    /// The sender holds so much less.
+    /// Subtracts from the share of a sender.
     pub fn take(&mut self, source: Source, amount: u64) {
         self.change(source, |held| held.saturating_sub(amount));
     }
 
-    /// What all hold together.
+    /// The sum of all shares.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.total
     }
 
-    /// What the groups of a sender hold, from the widest to the narrowest. The greater one gives way first.
+    /// The shares of the groups of a sender, widest first. The sender with the greatest value loses first.
     #[must_use]
     pub fn of(&self, source: Source) -> [u64; 4] {
         let mut groups = source.groups();
@@ -53,7 +53,23 @@ impl Shares {
         })
     }
 
-    /// The sender that gives way: the largest of the largest group.
+    /// The sender that gives way to a newcomer, whose amount is included, and whether it has the larger share.
+    ///
+    /// [`Source::UNKNOWN`] displaces others only up to the share of one sender. Otherwise records that a hostile
+    /// neighbour offers for repair would halve the share of every group.
+    #[must_use]
+    pub fn gives_way_to(&self, newcomer: Source) -> Option<(Source, bool)> {
+        let largest = self.largest()?;
+        let amount = |source: Source| self.amounts.get(&source.to_u64());
+        Some(
+            match newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
+                true => (newcomer, false),
+                false => (largest, self.of(largest) > self.of(newcomer)),
+            },
+        )
+    }
+
+    /// The sender that loses first: the largest one of the largest group.
     #[must_use]
     pub fn largest(&self) -> Option<Source> {
         if self.of(Source::UNKNOWN)[0] > 0 {
@@ -88,11 +104,11 @@ impl Shares {
     }
 }
 
-/// Which one leaves a full list. `all` are its members and the newcomer, each with its sender and a rank, such as how
-/// long it has been idle: the greatest rank leaves first within the group that holds most, and among groups that hold
-/// the same.
+/// The member that leaves a full list. `all` has its members and the new one, each with its sender and a rank, such as
+/// its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank
+/// leaves.
 pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
-    // No ranking is needed for a list that is looked through once.
+    // A list that is searched once needs no ranking.
     let mut shares = Shares::default();
     for (_, source, _) in all.clone() {
         shares.total += 1;
@@ -104,6 +120,22 @@ pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clo
     ranked
         .max_by(|(_, one), (_, other)| one.cmp(other))
         .map(|(member, _)| member)
+}
+
+/// Whether a newcomer gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
+/// permit in use.
+///
+/// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
+/// Hahne 1998). The last quarter is for groups that hold none. So one sender gets half at most, and using up all permits
+/// takes more than `capacity / 4` groups.
+pub fn has_share(held: impl Iterator<Item = Source>, newcomer: Source, capacity: usize) -> bool {
+    let (mut free, mut of_group, mut of_sender) = (capacity, 0, 0);
+    for source in held {
+        free = free.saturating_sub(1);
+        of_group += usize::from(source.groups().next() == newcomer.groups().next());
+        of_sender += usize::from(source == newcomer);
+    }
+    of_sender < free && of_group < 2 * free && (of_group == 0 || free > capacity / 4)
 }
 
 #[cfg(test)]

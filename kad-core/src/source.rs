@@ -1,19 +1,19 @@
-//! From whom a record came, as far as senders can be told apart.
+//! The senders of records, grouped by address.
 
 use core::net::IpAddr;
 
 use crate::{Address, AddressGroups, Contact, NodeId};
 
-/// Marks a tag that belongs to no wider group: of a node's id, or of an address outside of the internet.
+/// Marks a tag without wider groups: that of a node id or of a private address.
 const ALONE: u64 = 1 << 63;
 
-/// The sender of a record: a number that all nodes of one site share, so that a store can count what each site has
-/// sent and keep one from taking the place of all others. A tag, not a name: two senders may happen to have the same.
+/// The sender of a record, as a number that all nodes of one site share. A store limits the share of each site with it.
+/// Two senders may have the same number by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Source(u64);
 
 impl Source {
-    /// No sender: what the node itself stores, or has fetched to repair replicas.
+    /// No sender: the record is the node's own, or repair fetched it.
     pub const UNKNOWN: Self = Self(0);
 
     /// The sender with this number.
@@ -22,14 +22,14 @@ impl Source {
         Self(number)
     }
 
-    /// Its number, to be written down; 0 is nobody.
+    /// The number, to be stored; 0 for no sender.
     #[must_use]
     pub const fn to_u64(self) -> u64 {
         self.0
     }
 
-    /// The sender that a peer belongs to: the site of its address ([`AddressGroups::narrow`](crate::AddressGroups)), as
-    /// ids cost nothing. Where addresses have no groups, on loopback and in private networks, each peer is one.
+    /// The sender tag of a peer: the site of its address ([`AddressGroups::narrow`](crate::AddressGroups)), as ids cost
+    /// nothing. Where addresses have no groups, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
         match peer.address.groups() {
@@ -38,13 +38,14 @@ impl Source {
         }
     }
 
-    /// A peer whose address does not tell who shares it.
+    /// The sender tag of a peer whose address has no groups.
     #[must_use]
     pub const fn of_id(peer: NodeId) -> Self {
-        Self(ALONE | peer.to_key().to_limbs()[0])
+        let [a, b, c, d] = peer.to_key().to_limbs();
+        Self(ALONE | (a ^ b ^ c ^ d))
     }
 
-    /// A host: its IPv4 address, of IPv6 the /64.
+    /// The sender tag of a host: its IPv4 address or its IPv6 /64.
     #[must_use]
     pub fn of_host(ip: IpAddr) -> Self {
         let local = || match ip.to_canonical() {
@@ -54,9 +55,9 @@ impl Source {
         Self(AddressGroups::of_ip(ip).map_or_else(local, |groups| groups.host))
     }
 
-    /// The address groups that it belongs to, from the widest to itself.
+    /// Its address groups, widest first.
     pub(crate) fn groups(self) -> impl Iterator<Item = u64> {
-        // By the markers of `AddressGroups`.
+        // The top byte is the marker of `AddressGroups`.
         let narrower_by: &[u32] = match self.0 >> 56 {
             0x05 => &[8, 0],
             0x07 => &[16, 0],
@@ -67,7 +68,7 @@ impl Source {
         narrower_by.iter().map(move |bits| self.0 >> bits)
     }
 
-    /// Whether it is nobody in particular.
+    /// Whether there is no sender.
     #[must_use]
     pub const fn is_unknown(self) -> bool {
         self.0 == Self::UNKNOWN.0
@@ -94,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_a_site_are_told_apart_by_their_ids() {
+    fn nodes_without_an_address_group_are_distinguished_by_their_ids() {
         assert_ne!(source(1, "127.0.0.1:1"), source(2, "127.0.0.1:1"));
         assert_eq!(source(1, "127.0.0.1:1"), source(1, "10.0.0.1:7"));
         assert!(!source(0, "127.0.0.1:1").is_unknown());

@@ -1,8 +1,8 @@
-//! What a node has counted.
+//! Counters of a node.
 
-use crate::{Duration, Population, RecordError, Verdict};
+use crate::{Duration, NetworkSize, RecordError, Verdict};
 
-/// Counters of one machine, all since it was made except those that say "now".
+/// Counters since the node was created, and current values where the text says "now".
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stats {
@@ -14,112 +14,107 @@ pub struct Stats {
     pub in_flight: usize,
     /// Requests of peers that wait for the store now.
     pub pending: usize,
-    /// Popular values of which it has a copy in its cache now.
-    pub cached: usize,
-    /// Whether the node has lost everyone it knew.
+    /// Whether the node has lost all contacts.
     pub isolated: bool,
-    /// How many nodes the network has, as far as this one can tell now.
-    pub population: Option<Population>,
-    /// By how many seconds the wall clocks of this node's contacts are ahead of its own now, the median of those that
-    /// it has lately PINGed; less than zero if they are behind, `None` while it knows too few. Peers may lie, so it is
-    /// told and used for nothing.
+    /// Estimated size of the network now.
+    pub population: Option<NetworkSize>,
+    /// Median difference in seconds between the wall clocks of recently pinged contacts and that of this node; negative
+    /// if theirs are behind, `None` with too few samples. For information only, as peers may lie.
     pub clock_offset: Option<i64>,
     /// Requests sent.
     pub requests_sent: u64,
-    /// Answers that came and fitted.
+    /// Valid responses.
     pub responses_received: u64,
-    /// Requests that failed, for whatever reason.
+    /// Requests that failed for any reason.
     pub failures: u64,
-    /// Of these, the ones that ran out of time.
+    /// Of these, requests that timed out.
     pub timeouts: u64,
-    /// Requests that took so long that somebody else was asked as well.
+    /// Requests that were late, so that another contact was asked as well.
     pub hedges: u64,
-    /// Contacts of hearsay that were not asked, because too many at that host or site are being dialled or were dead.
-    pub rationed: u64,
-    /// Writes and reads that went beyond the k nearest, because these lay implausibly close together.
+    /// Contacts from peers that were not asked because of dial limits.
+    pub dials_limited: u64,
+    /// Writes and reads that asked more than the k nearest nodes, as these looked like a Sybil cluster.
     pub widened: u64,
     /// Requests of peers.
     pub requests_received: u64,
-    /// Of these, the ones that were refused.
+    /// Of these, refused requests.
     pub rejected: u64,
-    /// Records that were given to peers who asked for them, from the store or the cache.
-    pub records_told: u64,
-    /// Questions that were answered from the cache of popular values.
-    pub cache_hits: u64,
-    /// Answers that came late, twice or for nothing.
+    /// Records sent to peers, from the store.
+    pub records_sent: u64,
+    /// Responses that were late, repeated or not requested.
     pub unexpected_responses: u64,
-    /// Answers that did not fit their question: another kind, a record under another key, too many.
-    pub misfits: u64,
+    /// Responses that do not match their request: another kind, another key, or too many elements.
+    pub invalid_responses: u64,
     /// Records that peers stored here.
     pub records_stored: u64,
     /// Records of peers that were refused: the sum of [`refused`](Self::refused).
     pub records_refused: u64,
-    /// Of these, how many for which reason.
+    /// The same by reason.
     pub refused: Refused,
     /// Contacts that entered the table.
     pub contacts_added: u64,
-    /// Contacts that left the table, because they no longer answered, turned read-only, or had to make room.
+    /// Contacts that left the table: dead, in client mode, or replaced.
     pub contacts_removed: u64,
-    /// Of the removed, the ones that gave their place to a faster one.
+    /// Of these, contacts that a faster one replaced.
     pub proximity_swaps: u64,
-    /// Of the removed, the ones that gave their place to one from a region of the bucket that had nobody.
+    /// Of these, contacts that one from an empty part of the bucket replaced.
     pub spread_swaps: u64,
-    /// Records of this node's own that were stored again by a lookup of their own, because their nearest crowd.
+    /// Own records that were republished one by one, as their nearest nodes looked like a Sybil cluster.
     pub replications: u64,
-    /// Regions of the key space in which this node's own records were stored again.
+    /// Regions of the key space in which own records were republished.
     pub sweeps: u64,
-    /// Records of this node's own that were stored again by these.
+    /// Own records that were republished in these.
     pub records_swept: u64,
-    /// By how much the record that waited for longest in the last of these was late.
+    /// Delay of the most overdue record in the last of these.
     pub late_by: Duration,
-    /// Times that what this node holds was compared with others.
+    /// Comparisons of records with other holders.
     pub repairs: u64,
-    /// Records of others that were missing here and were fetched.
-    pub records_drawn: u64,
-    /// Records of others that were missing elsewhere and were given.
-    pub records_handed: u64,
+    /// Missing records that the node fetched in these.
+    pub records_pulled: u64,
+    /// Missing records that the node sent in these.
+    pub records_pushed: u64,
     /// Buckets refreshed.
     pub refreshes: u64,
 }
 
-/// Records that peers sent here to be stored and that were refused, by reason.
+/// Refused records of peers, by reason.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Refused {
-    /// No record at all, or of a version or a kind that is not known.
+    /// Malformed, or of an unknown version or kind.
     pub malformed: u64,
     /// Larger than the network allows.
     pub too_large: u64,
-    /// Under a key that is not theirs.
+    /// Under a wrong key.
     pub wrong_key: u64,
-    /// Not signed by their owner for this network and this key: made up, changed, or taken from elsewhere.
+    /// Without a valid signature of the owner for this network and key.
     pub forged: u64,
-    /// Their life was over.
+    /// Expired.
     pub expired: u64,
-    /// A longer life than the network allows, or a tombstone's that was too short.
+    /// A lifetime longer than the network allows, or a tombstone with a shorter one than the longest.
     pub bad_lifetime: u64,
     /// Issued more than [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) ahead of this node's clock.
     pub future: u64,
-    /// Not wanted by the operator or the application.
+    /// Denied by the operator or the application.
     pub denied: u64,
-    /// Older than what is held: replayed, or a writer that was too late.
+    /// Older than the stored version.
     pub stale: u64,
-    /// Another version was held than the writer expected.
+    /// The stored version is not the expected one.
     pub conflict: u64,
-    /// No room.
+    /// The store is full.
     pub full: u64,
-    /// This node could not write.
+    /// The store failed.
     pub failed: u64,
-    /// This node is nowhere near the key.
+    /// The node is not near the key.
     pub not_near: u64,
-    /// Written anew too fast.
+    /// Above the write rate limit.
     pub too_often: u64,
-    /// This node stores nothing for others.
+    /// The node stores nothing for others.
     pub stores_nothing: u64,
 }
 
 impl Refused {
-    /// Every reason with its name and how often it was given, in the order of the fields: for whoever prints them.
+    /// The counters with their names, in the order of the fields.
     #[must_use]
     pub const fn by_name(&self) -> [(&'static str, u64); 15] {
         [
@@ -141,7 +136,7 @@ impl Refused {
         ]
     }
 
-    /// One more; an acknowledgement is none.
+    /// Counts a verdict, unless it is an acknowledgement.
     pub(crate) const fn count(&mut self, verdict: Verdict) {
         let reason = match verdict {
             Verdict::Stored | Verdict::Unchanged | Verdict::Wanted => return,
@@ -162,7 +157,7 @@ impl Refused {
             Verdict::Full => &mut self.full,
             Verdict::Failed => &mut self.failed,
             Verdict::NotNear => &mut self.not_near,
-            Verdict::TooOften => &mut self.too_often,
+            Verdict::RateLimited => &mut self.too_often,
             Verdict::StoresNothing => &mut self.stores_nothing,
         };
         *reason += 1;
@@ -189,7 +184,7 @@ mod tests {
             Verdict::Full,
             Verdict::Failed,
             Verdict::NotNear,
-            Verdict::TooOften,
+            Verdict::RateLimited,
             Verdict::StoresNothing,
         ];
         let mut refused = Refused::default();

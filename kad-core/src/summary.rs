@@ -1,8 +1,9 @@
 //! Comparison of two stores by prefixes of the key space (range-based set reconciliation, Meyer 2023).
 //!
-//! A [`Prefix`] covers all keys that begin with some bits. Two nodes compare a [`Fingerprint`] of what each holds there.
-//! Equal fingerprints mean equal records, at a cost of 36 bytes however many there are. Where fingerprints differ, the
-//! prefix is split into sixteen longer ones, down to prefixes with so few records that their marks are listed.
+//! A [`Prefix`] covers all keys that begin with some bits. Two nodes compare a [`Fingerprint`] of what each holds
+//! there. Equal fingerprints mean equal records, at a cost of 36 bytes however many there are. Where fingerprints
+//! differ, the prefix is split into sixteen longer ones, down to prefixes with so few records that their marks are
+//! listed.
 //!
 //! A *mark* names one version of one record: the first 96 bits of the hash of its bytes
 //! ([`RawRecord::mark`](crate::RawRecord::mark)). Immutable records that differ in their expiry alone have the same
@@ -24,9 +25,9 @@
 //! # What an attacker can do
 //!
 //! To hide a record of another publisher from a node that lacks it, an attacker needs two different sets with one
-//! fingerprint (2^128 hashes), or a record with the same mark (2^96 hashes for a given record, some 2^80 for any one of a
-//! million). Two records of the attacker's own with one mark take 2^48 hashes and hide only each other. Marks of 64 bits
-//! would not do: a few graphics cards find one of a million in days.
+//! fingerprint (2^128 hashes), or a record with the same mark (2^96 hashes for a given record, some 2^80 for any one of
+//! a million). Two records of the attacker's own with one mark take 2^48 hashes and hide only each other. Marks of 64
+//! bits would not do: a few graphics cards find one of a million in days.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -41,7 +42,8 @@ pub const PART_BITS: u8 = 4;
 /// Parts into which a prefix is split.
 pub const PARTS: usize = 1 << PART_BITS;
 
-/// The longest prefix in bits. Records under keys with the same 64 bits are compared together; mostly they have one key.
+/// The longest prefix in bits. Records under keys with the same 64 bits are compared together; mostly they have one
+/// key.
 pub const MAX_PREFIX_BITS: u8 = 64;
 
 /// The most prefixes in one COMPARE: more than a node is responsible for.
@@ -71,8 +73,7 @@ impl Prefix {
     /// All keys.
     pub const ALL: Self = Self { bits: 0, length: 0 };
 
-    /// The keys that have the first `length` bits in common with `bits`; with more than [`MAX_PREFIX_BITS`] as with so
-    /// many.
+    /// The keys that have the first `length` bits in common with `bits`. `length` is capped at [`MAX_PREFIX_BITS`].
     #[must_use]
     pub const fn new(bits: u64, length: u8) -> Self {
         let length = if length > MAX_PREFIX_BITS {
@@ -153,8 +154,7 @@ impl Prefix {
     }
 }
 
-/// The records under a prefix that have as many replicas. Two nodes compare these, because who is responsible for a key
-/// depends on the number of its replicas.
+/// The records under a prefix with the same number of replicas, on which the responsible nodes depend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Segment {
     /// How many nodes hold the records.

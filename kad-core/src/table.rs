@@ -1,20 +1,19 @@
-//! The routing table: whom we know, many nearby and few far away (Kademlia paper, sections 2.2 and 2.4).
+//! The routing table: many contacts near this node's id, few far away (Kademlia paper, sections 2.2 and 2.4).
 //!
 //! Bucket `i` holds contacts whose ids share exactly `i` leading bits with the local one, so bucket 0 is the far half
-//! of the space. Buckets exist only where there is somebody in them. All contacts lie in one array, bucket after bucket
-//! from far to near, inside a bucket the least recently seen first; replacements lie in a second array of the same
-//! order.
+//! of the key space. All contacts are in one array, bucket after bucket from far to near, and within a bucket the least
+//! recently seen first. Replacements are in a second array of the same order.
 //!
-//! It refuses to believe hearsay: a contact enters only after it answered us ([`RoutingTable::answered`]). It refuses
-//! to forget old friends: a full bucket keeps its live contacts, because who has been up for long will stay (paper,
-//! figure 1), and because nobody can push them out by showing up often. There are exceptions: the contacts nearest to
-//! the own id are always let in (`table/neighbourhood.rs`), and of a far bucket a share is open to those that stand
-//! where nobody else does (`table/spread.rs`) or answer faster (`table/proximity.rs`).
+//! A contact enters only after it has answered this node ([`RoutingTable::answered`]). A full bucket keeps its live
+//! contacts, because nodes that were online for long stay online (paper, figure 1), and because an attacker could
+//! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
+//! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
+//! bucket lacks (`table/spread.rs`) and to faster ones (`table/proximity.rs`).
 
 mod buckets;
 mod closest;
 mod config;
-mod known;
+mod entry;
 mod neighbourhood;
 mod proximity;
 mod responsibility;
@@ -23,86 +22,85 @@ mod spread;
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
 pub use self::config::{DEFAULT_FULL_CONTACTS, GroupLimits, MAX_FULL_CONTACTS, TableConfig};
-pub use self::known::Entry;
-use self::known::{Known, MOST_FAILURES};
+pub use self::entry::Entry;
+use self::entry::{MOST_FAILURES, TableEntry};
 use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, Key, NodeId};
 
-/// Whom a node knows.
+/// The contacts of a node.
 #[derive(Debug)]
 pub struct RoutingTable<A> {
     local: NodeId,
     config: TableConfig,
     /// The contacts.
-    live: Buckets<Known<A>>,
+    live: Buckets<TableEntry<A>>,
     /// Contacts that answered when their bucket was full, least recently seen first.
-    waiting: Buckets<Known<A>>,
+    waiting: Buckets<TableEntry<A>>,
 }
 
-/// What became of a contact that has answered.
+/// What a response of a contact has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub enum Admission<A> {
-    /// It was known and is fresh again.
+pub enum InsertResult<A> {
+    /// It was in the table and is refreshed.
     Updated,
     /// It is in the table now.
     Added,
-    /// It is in the table now, in the place of another one, which waits for the next place.
+    /// It is in the table now. It replaced another contact, which is a replacement from now on.
     Replaced {
-        /// Who has left the table.
+        /// The contact that left the table.
         out: NodeId,
-        /// What the newcomer is that the other one is not.
-        merit: Merit,
+        /// Why it was replaced.
+        reason: ReplaceReason,
     },
-    /// Its bucket is full. It waits for a place; `probe` is the contact that was silent for longest and deserves a
-    /// PING.
+    /// Its bucket is full. It is a replacement now.
     Waiting {
-        /// Whom to PING.
+        /// The contact of the bucket that was idle for longest: PING it.
         probe: Option<Contact<A>>,
     },
     /// It may not enter.
-    Refused(Refusal),
+    Refused(RejectReason),
 }
 
-/// Why a contact took the place of another one.
+/// Why a contact replaced another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Merit {
-    /// It is one of the contacts nearest to the own id.
-    Near,
+pub enum ReplaceReason {
+    /// It is one of the contacts nearest to this node's id.
+    Closer,
     /// It answers clearly faster.
-    Fast,
-    /// It comes from a region of the bucket that had nobody.
-    Apart,
+    Faster,
+    /// It comes from a region of the bucket without contacts.
+    FillsGap,
 }
 
 /// Why a contact may not enter the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Refusal {
+pub enum RejectReason {
     /// It is this node itself.
     Own,
-    /// Its id has not done the work that the network demands.
+    /// Its id does not solve the puzzle of the network.
     Puzzle,
-    /// Too many of its address group are there.
+    /// The table has too many contacts of its address group.
     Diversity,
 }
 
-/// What became of a contact that has failed.
+/// What a failure of a contact has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
-pub enum Removal<A> {
+pub enum RemoveResult<A> {
     /// It was not in the table.
     Unknown,
-    /// It is flagged, and stays until it fails again.
+    /// It stays until it fails again.
     Kept,
     /// It is gone.
     Removed {
-        /// Who took its place, on older evidence: probe it. If nobody did, somebody may wait who is a
+        /// The replacement that took its place: PING it. If there is none, there may be a
         /// [candidate](RoutingTable::candidate).
         promoted: Option<Contact<A>>,
     },
 }
 
 impl<A: Address> RoutingTable<A> {
-    /// A table that knows nobody.
+    /// An empty table.
     #[must_use]
     pub const fn new(local: NodeId, config: TableConfig) -> Self {
         Self {
@@ -119,13 +117,13 @@ impl<A: Address> RoutingTable<A> {
         self.local
     }
 
-    /// How many contacts there are.
+    /// The number of contacts.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.live.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no contacts.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.live.len() == 0
@@ -138,12 +136,12 @@ impl<A: Address> RoutingTable<A> {
         bucket
             .iter()
             .find(|known| known.contact.id == id)
-            .map(Known::entry)
+            .map(TableEntry::entry)
     }
 
     /// All contacts, from the far half of the space to the near ones.
     pub fn contacts(&self) -> impl Iterator<Item = Entry<'_, A>> {
-        self.live.iter().map(Known::entry)
+        self.live.iter().map(TableEntry::entry)
     }
 
     /// Contacts in a bucket. They may be more than its capacity where all of them are neighbours: at most
@@ -178,14 +176,14 @@ impl<A: Address> RoutingTable<A> {
         n: usize,
         scratch: &'t mut ClosestScratch,
     ) -> impl Iterator<Item = Entry<'t, A>> {
-        let id = |known: &Known<A>| known.contact.id;
+        let id = |known: &TableEntry<A>| known.contact.id;
         scratch
             .fill(&self.live, id, self.local, target, n)
             .map(|place| self.live.at(place).entry())
     }
 
-    /// Whether a stranger is worth a PING: it is not known at this address, may enter, and there is room for it or for
-    /// one more to wait, or it would be a neighbour, or would stand alone in its region of a bucket.
+    /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
+    /// a replacement.
     #[must_use]
     pub fn wants(&self, contact: &Contact<A>) -> bool {
         let Some(index) = self.index(contact.id) else {
@@ -197,57 +195,57 @@ impl<A: Address> RoutingTable<A> {
         let waiting = self.waiting.bucket(index);
         let room = self.has_room(index)
             || self.is_neighbour(index, contact.id)
-            || self.crowded_by(index, contact.id).is_some()
+            || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (waiting.len() < self.config.replacements
                 && !waiting.iter().any(|w| w.contact.id == contact.id));
         room && self.refusal(index, contact).is_none()
     }
 
-    /// A contact has answered us. The address at which it did is the one that counts, unless the group of that one is
-    /// full: then the contact is refused there and stays where it was.
-    pub fn answered(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) -> Admission<A> {
+    /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
+    /// reached.
+    pub fn answered(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) -> InsertResult<A> {
         let Some(index) = self.index(contact.id) else {
-            return Admission::Refused(Refusal::Own);
+            return InsertResult::Refused(RejectReason::Own);
         };
         let bucket = self.live.bucket(index);
         if let Some(place) = bucket.iter().position(|known| known.contact.id == contact.id) {
-            // Or one could enter from many groups and then gather in one.
+            // Otherwise contacts could enter from many groups and then move to one.
             if bucket[place].contact.address != contact.address
                 && let Some(refusal) = self.refusal(index, contact)
             {
-                return Admission::Refused(refusal);
+                return InsertResult::Refused(refusal);
             }
             let bucket = self.live.bucket_mut(index);
             bucket[place].answered(now, contact, rtt);
             bucket[place..].rotate_left(1);
-            return Admission::Updated;
+            return InsertResult::Updated;
         }
         if let Some(refusal) = self.refusal(index, contact) {
-            return Admission::Refused(refusal);
+            return InsertResult::Refused(refusal);
         }
         let known = match self.waiting.take_where(index, |w| w.contact.id == contact.id) {
             Some(mut known) => {
                 known.answered(now, contact, rtt);
                 known
             }
-            None => Known::new(now, contact, rtt),
+            None => TableEntry::new(now, contact, rtt),
         };
         if self.has_room(index) {
             return self.push(index, known);
         }
         if self.is_neighbour(index, contact.id) {
-            if let Some(place) = self.displaced_by(index, contact.id) {
-                return self.displace(index, place, known, Merit::Near);
+            if let Some(place) = self.replaced_by_neighbour(index, contact.id) {
+                return self.displace(index, place, known, ReplaceReason::Closer);
             }
             if !self.live.is_full() {
                 return self.push(index, known);
             }
         }
-        if let Some(place) = self.crowded_by(index, contact.id) {
-            return self.displace(index, place, known, Merit::Apart);
+        if let Some(place) = self.replaced_by_gap_filler(index, contact.id) {
+            return self.displace(index, place, known, ReplaceReason::FillsGap);
         }
-        if let Some(place) = self.outrun_by(index, &known) {
-            return self.displace(index, place, known, Merit::Fast);
+        if let Some(place) = self.replaced_by_faster(index, &known) {
+            return self.displace(index, place, known, ReplaceReason::Faster);
         }
         self.wait(index, known);
         let oldest = self
@@ -255,18 +253,18 @@ impl<A: Address> RoutingTable<A> {
             .bucket(index)
             .first()
             .filter(|oldest| oldest.last_seen < now);
-        Admission::Waiting {
+        InsertResult::Waiting {
             probe: oldest.map(|oldest| oldest.contact.clone()),
         }
     }
 
-    /// A request to a contact has failed. After as many failures in a row as configured it is removed. A failure at an
-    /// address that is not the one known here says nothing: somebody else made it up, or it is out of date. `fresh` is
+    /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
+    /// failure at another address than the known one does not count: that address is wrong or out of date. `fresh` is
     /// as in [`remove`](Self::remove).
-    pub fn failed(&mut self, fresh: Instant, contact: &Contact<A>) -> Removal<A> {
+    pub fn failed(&mut self, fresh: Instant, contact: &Contact<A>) -> RemoveResult<A> {
         let id = contact.id;
         let Some(index) = self.index(id) else {
-            return Removal::Unknown;
+            return RemoveResult::Unknown;
         };
         self.waiting
             .take_where(index, |waiting| waiting.contact == *contact);
@@ -276,34 +274,36 @@ impl<A: Address> RoutingTable<A> {
             .iter_mut()
             .find(|known| known.contact == *contact)
         else {
-            return Removal::Unknown;
+            return RemoveResult::Unknown;
         };
         known.fail();
         match known.failures() >= self.config.failures.min(MOST_FAILURES) {
             true => self.remove(fresh, id),
-            false => Removal::Kept,
+            false => RemoveResult::Kept,
         }
     }
 
-    /// Removes a contact at once: it has left, or wants nobody to route through it. One of those that wait and have
-    /// answered at `fresh` or later takes its place: the nearest if it is a neighbour now, else the freshest. The
-    /// others may be gone themselves, and have to answer first: see [`candidate`](Self::candidate).
-    pub fn remove(&mut self, fresh: Instant, id: NodeId) -> Removal<A> {
+    /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `fresh` or later
+    /// takes its place: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
+    /// see [`candidate`](Self::candidate).
+    pub fn remove(&mut self, fresh: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
-            return Removal::Unknown;
+            return RemoveResult::Unknown;
         };
         self.waiting.take_where(index, |waiting| waiting.contact.id == id);
         let left = self.live.take_where(index, |known| known.contact.id == id);
         if left.is_none() {
-            return Removal::Unknown;
+            return RemoveResult::Unknown;
         }
-        let heir = self.heir(index, fresh).map(|waiting| waiting.contact.id);
-        let promoted = heir.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id));
-        Removal::Removed {
+        let best_replacement = self
+            .best_replacement(index, fresh)
+            .map(|waiting| waiting.contact.id);
+        let promoted = best_replacement.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id));
+        RemoveResult::Removed {
             promoted: promoted.map(|mut known| {
                 let (contact, seen) = (known.contact.clone(), known.last_seen);
-                known.set_tenured(self.gives_tenure(index));
-                // It is older evidence than all that is there, so it goes first.
+                known.set_protected(self.protects_newcomers(index));
+                // In the order of the last responses.
                 self.live
                     .insert_sorted(index, known, |held| held.last_seen <= seen);
                 contact
@@ -311,58 +311,63 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    /// Who waits for a place of the bucket of this id and finds one when it answers.
+    /// The replacement that would enter the bucket of this id if it answered now.
     #[must_use]
     pub fn candidate(&self, id: NodeId) -> Option<&Contact<A>> {
-        let heir = self.heir(self.index(id)?, Instant::ZERO);
-        heir.map(|waiting| &waiting.contact)
+        let best_replacement = self.best_replacement(self.index(id)?, Instant::ZERO);
+        best_replacement.map(|waiting| &waiting.contact)
     }
 
-    /// Who takes a place of a bucket that has fallen free, among those that have answered at `fresh` or later and may
-    /// still enter: groups may have filled up since they began to wait.
-    fn heir(&self, index: u32, fresh: Instant) -> Option<&Known<A>> {
+    /// The best replacement for a bucket, among those that have answered at `fresh` or later and may still enter: the
+    /// limits of their address groups may be reached by now.
+    fn best_replacement(&self, index: u32, fresh: Instant) -> Option<&TableEntry<A>> {
         let waiting = self.waiting.bucket(index);
-        let heirs = || {
-            let may_enter = |waiting: &&Known<A>| {
+        let replacements = || {
+            let may_enter = |waiting: &&TableEntry<A>| {
                 waiting.last_seen >= fresh && self.refusal(index, &waiting.contact).is_none()
             };
             waiting.iter().filter(may_enter)
         };
-        let nearest = heirs().min_by_key(|waiting| self.distance(waiting.contact.id));
+        let nearest = replacements().min_by_key(|waiting| self.distance(waiting.contact.id));
         nearest
             .filter(|waiting| self.is_neighbour(index, waiting.contact.id))
-            .or_else(|| heirs().next_back().filter(|_| self.has_room(index)))
+            .or_else(|| replacements().next_back().filter(|_| self.has_room(index)))
     }
 
     /// Adds a contact that has just answered.
-    fn push(&mut self, index: u32, mut known: Known<A>) -> Admission<A> {
-        known.set_tenured(self.gives_tenure(index));
+    fn push(&mut self, index: u32, mut known: TableEntry<A>) -> InsertResult<A> {
+        known.set_protected(self.protects_newcomers(index));
         self.live.push(index, known);
-        Admission::Added
+        InsertResult::Added
     }
 
-    /// Gives the place of a contact to another one that has just answered. The one that was there is alive, as far as
-    /// is known, so it waits for the next place.
-    fn displace(&mut self, index: u32, place: usize, by: Known<A>, merit: Merit) -> Admission<A> {
-        if merit != Merit::Near {
-            self.begin_tenure(index);
+    /// Replaces a contact by another one that has just answered. The former is likely alive, so it becomes a
+    /// replacement.
+    fn displace(
+        &mut self,
+        index: u32,
+        place: usize,
+        by: TableEntry<A>,
+        reason: ReplaceReason,
+    ) -> InsertResult<A> {
+        if reason != ReplaceReason::Closer {
+            self.begin_protection(index);
         }
         let Some(mut out) = self.live.replace(index, place, by) else {
-            return Admission::Added;
+            return InsertResult::Added;
         };
-        let tenured = merit == Merit::Near && self.gives_tenure(index);
+        let protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
         if let Some(newcomer) = self.live.bucket_mut(index).last_mut() {
-            newcomer.set_tenured(tenured);
+            newcomer.set_protected(protected);
         }
         let id = out.contact.id;
-        out.set_tenured(false);
+        out.set_protected(false);
         self.wait(index, out);
-        Admission::Replaced { out: id, merit }
+        InsertResult::Replaced { out: id, reason }
     }
 
-    /// Puts a contact among those that wait for a place. When there are too many, the one that was seen longest ago is
-    /// forgotten.
-    fn wait(&mut self, index: u32, known: Known<A>) {
+    /// Adds a replacement. If there are too many, the one that was idle for longest is dropped.
+    fn wait(&mut self, index: u32, known: TableEntry<A>) {
         if self.config.replacements == 0 || self.waiting.is_full() {
             return;
         }
@@ -374,13 +379,13 @@ impl<A: Address> RoutingTable<A> {
         }
     }
 
-    fn refusal(&self, index: u32, contact: &Contact<A>) -> Option<Refusal> {
+    fn refusal(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
         if self.config.puzzle_bits > 0 && contact.id.puzzle_bits() < self.config.puzzle_bits {
-            return Some(Refusal::Puzzle);
+            return Some(RejectReason::Puzzle);
         }
         let groups = contact.address.groups()?;
         let count = |group: fn(&AddressGroups) -> u64| {
-            let same = |known: &&Known<A>| {
+            let same = |known: &&TableEntry<A>| {
                 known.contact.id != contact.id
                     && known
                         .contact
@@ -400,7 +405,7 @@ impl<A: Address> RoutingTable<A> {
             || narrow_table >= limits.narrow_per_table
             || wide_bucket >= limits.wide_per_bucket
             || wide_table >= limits.wide_per_table;
-        full.then_some(Refusal::Diversity)
+        full.then_some(RejectReason::Diversity)
     }
 
     fn index(&self, id: NodeId) -> Option<u32> {

@@ -1,11 +1,11 @@
-//! Time as the driver tells it: a monotonic instant for deadlines, a wall clock for expiries.
+//! Clock readings from the driver: a monotonic clock for deadlines, a wall clock for expiries.
 
 use core::ops::{Add, Sub};
 pub use core::time::Duration;
 
-/// A point on the driver's monotonic clock, in microseconds since an origin that only the driver knows.
+/// A reading of the driver's monotonic clock, in microseconds since an arbitrary origin.
 ///
-/// Arithmetic saturates: a deadline too far away to be told is the end of time, not a panic.
+/// Arithmetic saturates instead of panicking.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Instant(u64);
 
@@ -13,7 +13,7 @@ impl Instant {
     /// The origin of the clock.
     pub const ZERO: Self = Self(0);
 
-    /// The end of time. No deadline that lies there ever comes.
+    /// The latest reading. A deadline at this time never comes.
     pub const MAX: Self = Self(u64::MAX);
 
     /// From microseconds since the origin.
@@ -28,7 +28,7 @@ impl Instant {
         self.0
     }
 
-    /// How long ago `earlier` was; zero if it lies ahead.
+    /// Time since `earlier`; zero if that is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
@@ -46,7 +46,7 @@ impl Add<Duration> for Instant {
     }
 }
 
-/// Seconds since the Unix epoch, as a wall clock shows them. Wall clocks jump and lie; nothing but expiry reads them.
+/// A reading of the wall clock, in seconds since the Unix epoch. Used for expiries only, as wall clocks may jump.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct UnixTime(u64);
 
@@ -63,7 +63,7 @@ impl UnixTime {
         self.0
     }
 
-    /// Seconds from `earlier` to this; zero if `earlier` lies ahead.
+    /// Seconds since `earlier`; zero if that is later.
     #[must_use]
     pub const fn secs_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
@@ -86,11 +86,11 @@ impl Sub<Duration> for UnixTime {
     }
 }
 
-/// Both clocks at one moment, given by the driver with every input.
+/// Readings of both clocks at the same time, passed with each input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Now {
-    /// Never goes back; deadlines and round-trip times are measured on it.
+    /// For deadlines and round-trip times. Must not go back.
     pub monotonic: Instant,
-    /// May jump; expiries are compared with it.
+    /// For expiries. May jump.
     pub unix: UnixTime,
 }

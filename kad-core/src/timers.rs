@@ -1,158 +1,67 @@
-//! Deadlines in a binary heap that knows where each of them is, so that one can be moved or taken out.
+//! The deadlines of requests, of queries and of the maintenance: at most one for each.
 //!
-//! Each owner (a request in flight, a query, the maintenance) has at most one deadline. Without removal, deadlines of
-//! requests long answered would wake the driver for nothing, thousands a second.
+//! They can be moved and removed, or the deadlines of answered requests would wake the driver thousands of times a
+//! second.
 
-use alloc::vec::Vec;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 use crate::{Duration, Instant};
 
-/// Who a deadline belongs to.
+/// What a deadline is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Owner {
-    /// The request in flight at this place.
-    Rpc(u32),
-    /// The query at this place.
+pub(crate) enum Timer {
+    /// The request in this place of the slab.
+    Request(u32),
+    /// The query in this place of the slab.
     Query(u32),
     /// Refresh, replication, expiry.
     Maintenance,
 }
 
-/// At most one deadline for each owner. As many places as there were owners at once since only the maintenance had one,
-/// which is when the memory for the others is given back.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    heap: Vec<(Instant, Owner)>,
-    rpcs: Vec<u32>,
-    queries: Vec<u32>,
-    maintenance: Option<u32>,
+    queue: BTreeSet<(Instant, Timer)>,
+    deadlines: BTreeMap<Timer, Instant>,
 }
-
-const NOWHERE: u32 = u32::MAX;
 
 impl Timers {
     /// The earliest deadline.
     pub(crate) fn first(&self) -> Option<Instant> {
-        self.heap.first().map(|&(at, _)| at)
+        self.queue.first().map(|&(at, _)| at)
     }
 
-    /// Sets the deadline of an owner in the place of the one it had. The end of time never comes: nothing could be
-    /// later.
-    pub(crate) fn set(&mut self, owner: Owner, at: Instant) {
-        if at == Instant::MAX {
-            return self.clear(owner);
-        }
-        let index = match self.place(owner) {
-            Some(index) => {
-                self.heap[index].0 = at;
-                index
-            }
-            None => {
-                self.heap.push((at, owner));
-                self.heap.len() - 1
-            }
-        };
-        let index = self.sift_up(index);
-        self.sift_down(index);
-    }
-
-    /// Takes the deadline of an owner out, if it has one.
-    pub(crate) fn clear(&mut self, owner: Owner) {
-        if let Some(index) = self.place(owner) {
-            self.take(index);
+    /// Sets or moves a deadline. `Instant::MAX` never comes.
+    pub(crate) fn set(&mut self, owner: Timer, at: Instant) {
+        self.clear(owner);
+        if at < Instant::MAX {
+            self.queue.insert((at, owner));
+            self.deadlines.insert(owner, at);
         }
     }
 
-    /// Takes the earliest deadline out if it is not after `now`.
-    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Owner> {
-        let &(at, owner) = self.heap.first()?;
+    /// Removes a deadline.
+    pub(crate) fn clear(&mut self, owner: Timer) {
+        if let Some(at) = self.deadlines.remove(&owner) {
+            self.queue.remove(&(at, owner));
+        }
+    }
+
+    /// Removes and returns the earliest deadline if it is not after `now`.
+    pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
+        let &(at, owner) = self.queue.first()?;
         (at <= now).then(|| {
-            self.take(0);
+            self.clear(owner);
             owner
         })
     }
 
-    /// Moves a first deadline that is not after `now` just past it.
+    /// Moves all deadlines that are not after `now` to just after it.
     pub(crate) fn postpone(&mut self, now: Instant) {
-        while let Some(&(at, owner)) = self.heap.first()
+        while let Some(&(at, owner)) = self.queue.first()
             && at <= now
         {
             self.set(owner, now + Duration::from_micros(1));
         }
-    }
-
-    fn take(&mut self, index: usize) {
-        let (_, owner) = self.heap.swap_remove(index);
-        self.set_place(owner, NOWHERE);
-        if index < self.heap.len() {
-            let index = self.sift_up(index);
-            self.sift_down(index);
-        }
-        if matches!(self.heap[..], [] | [(_, Owner::Maintenance)]) {
-            (self.rpcs, self.queries) = (Vec::new(), Vec::new());
-            self.heap.shrink_to(1);
-        }
-    }
-
-    fn place(&self, owner: Owner) -> Option<usize> {
-        let place = match owner {
-            Owner::Rpc(slot) => self.rpcs.get(slot as usize).copied(),
-            Owner::Query(slot) => self.queries.get(slot as usize).copied(),
-            Owner::Maintenance => self.maintenance,
-        };
-        place
-            .filter(|&place| place != NOWHERE)
-            .map(|place| place as usize)
-    }
-
-    fn set_place(&mut self, owner: Owner, place: u32) {
-        let (places, slot) = match owner {
-            Owner::Rpc(slot) => (&mut self.rpcs, slot as usize),
-            Owner::Query(slot) => (&mut self.queries, slot as usize),
-            Owner::Maintenance => {
-                self.maintenance = Some(place);
-                return;
-            }
-        };
-        if places.len() <= slot {
-            places.resize(slot + 1, NOWHERE);
-        }
-        places[slot] = place;
-    }
-
-    fn sift_up(&mut self, mut index: usize) -> usize {
-        while index > 0 {
-            let parent = (index - 1) / 2;
-            if self.heap[parent] <= self.heap[index] {
-                break;
-            }
-            self.swap(parent, index);
-            index = parent;
-        }
-        self.set_place(self.heap[index].1, index as u32);
-        index
-    }
-
-    fn sift_down(&mut self, mut index: usize) {
-        loop {
-            let children = [2 * index + 1, 2 * index + 2]
-                .into_iter()
-                .filter(|&child| child < self.heap.len());
-            match children.min_by_key(|&child| self.heap[child]) {
-                Some(child) if self.heap[child] < self.heap[index] => {
-                    self.swap(child, index);
-                    index = child;
-                }
-                _ => break,
-            }
-        }
-        self.set_place(self.heap[index].1, index as u32);
-    }
-
-    fn swap(&mut self, a: usize, b: usize) {
-        self.heap.swap(a, b);
-        self.set_place(self.heap[a].1, a as u32);
-        self.set_place(self.heap[b].1, b as u32);
     }
 }
 
@@ -167,31 +76,10 @@ mod tests {
     #[test]
     fn at_the_end_of_time_nothing_is_due() {
         let mut timers = Timers::default();
-        timers.set(Owner::Maintenance, Instant::from_micros(5));
-        timers.set(Owner::Rpc(1), Instant::MAX);
+        timers.set(Timer::Maintenance, Instant::from_micros(5));
+        timers.set(Timer::Request(1), Instant::MAX);
         timers.postpone(Instant::MAX);
         assert_eq!(timers.first(), None);
-    }
-
-    #[test]
-    fn an_idle_node_has_memory_for_one_deadline() {
-        let mut timers = Timers::default();
-        timers.set(Owner::Maintenance, Instant::from_micros(5));
-        for slot in 0..50 {
-            timers.set(Owner::Rpc(slot), Instant::from_micros(9));
-            timers.set(Owner::Query(slot), Instant::from_micros(9));
-        }
-        for slot in 0..50 {
-            timers.clear(Owner::Query(slot));
-            timers.clear(Owner::Rpc(slot));
-        }
-        let places = (
-            timers.heap.capacity(),
-            timers.rpcs.capacity(),
-            timers.queries.capacity(),
-        );
-        assert_eq!(places, (1, 0, 0));
-        assert_eq!(timers.pop_due(Instant::from_micros(5)), Some(Owner::Maintenance));
     }
 
     proptest! {
@@ -200,12 +88,12 @@ mod tests {
         #[test]
         fn behaves_like_a_sorted_map(actions in prop::collection::vec((0u8..3, 0u32..12, 0u64..50), 1..80)) {
             let mut timers = Timers::default();
-            let mut model: BTreeMap<Owner, Instant> = BTreeMap::new();
+            let mut model: BTreeMap<Timer, Instant> = BTreeMap::new();
             for (action, slot, at) in actions {
                 let owner = match slot {
-                    0 => Owner::Maintenance,
-                    slot if slot % 2 == 0 => Owner::Rpc(slot / 2),
-                    slot => Owner::Query(slot / 2),
+                    0 => Timer::Maintenance,
+                    slot if slot % 2 == 0 => Timer::Request(slot / 2),
+                    slot => Timer::Query(slot / 2),
                 };
                 let at = Instant::from_micros(at);
                 match action {

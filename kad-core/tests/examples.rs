@@ -4,6 +4,6 @@
 mod udp;
 
 #[test]
-fn nodes_over_plain_udp_find_each_other() {
-    udp::main().expect("every node is found");
+fn nodes_over_udp_join_store_and_read() {
+    udp::main().expect("the value is found");
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use kad_core::table::ClosestScratch;
 use kad_core::{
-    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, QueryId, ReplyId,
-    Request, RequestId, Response, UnixTime,
+    Command, Config, Contact, Input, Instant, Kademlia, Key, NodeId, Now, Outbox, Output, ReplyId, Request,
+    RequestId, Response, UnixTime,
 };
 
 /// Counts what this thread holds and how often it asks for more.
@@ -57,7 +57,7 @@ fn random(state: &mut u64) -> u64 {
     (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb)
 }
 
-/// A machine whom 100,000 nodes have asked, each of which answered the PING that it got for that.
+/// A state machine that received requests from 100,000 nodes, each of which answered the resulting PING.
 fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
     let mut state = 1;
     let mut id = || NodeId::from_limbs([0; 4].map(|_: u64| random(&mut state)));
@@ -66,6 +66,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
         let from = Contact::new(id(), n);
         let request = Input::Request {
             from,
+            authenticated: true,
             read_only: false,
             reply_to: ReplyId(n.into()),
             request: Request::Ping,
@@ -114,15 +115,8 @@ fn a_machine_among_100_000_takes_22_kibibytes() {
     let command = Command::FindNode {
         target: Key::default(),
     };
-    machine.handle(
-        now(1_000_000),
-        Input::Command {
-            query: QueryId(1),
-            command,
-        },
-        &mut outbox,
-    );
-    machine.handle(now(1_000_000), Input::Cancel { query: QueryId(1) }, &mut outbox);
+    let query = machine.query(now(1_000_000), command, &mut outbox);
+    machine.handle(now(1_000_000), Input::Cancel { query }, &mut outbox);
     while outbox.pop().is_some() {}
     let heap = HELD.get().wrapping_sub(before);
     let whole = heap + size_of_val(&machine);
@@ -183,13 +177,14 @@ fn closest_allocates_nothing_and_an_answer_one_list() {
     let mut ask = |n| {
         let request = Request::FindNode {
             target: key(),
-            card: false,
+            peer_record: false,
         };
         let (read_only, reply_to) = (false, ReplyId(n));
         machine.handle(
             now(2_000_000),
             Input::Request {
                 from,
+                authenticated: true,
                 read_only,
                 reply_to,
                 request,
@@ -214,7 +209,7 @@ fn answers_for_nothing_allocate_nothing() {
     for id in 0..10_000 {
         let response = Response::Nodes {
             closer: Vec::new(),
-            card: None,
+            peer_record: None,
         };
         let id = RequestId(id << 20);
         machine.handle(

@@ -176,7 +176,7 @@ impl Bare {
         black_box(recv.read_to_end(1 << 20).await.unwrap());
     }
 
-    /// Sends so many bytes one way, and waits until they were read.
+    /// Sends the given number of bytes one way, and waits until they were read.
     async fn pour(&self, total: usize) {
         let (mut send, mut recv) = self.connection.open_bi().await.unwrap();
         send.write_all(&[SINK]).await.unwrap();
@@ -379,5 +379,5 @@ fn resident_kib() -> u64 {
         .unwrap_or(0)
 }
 
-/// Enough that the memory of one can be told from the noise of the allocator.
+/// Enough that the memory of one can be distinguished from the noise of the allocator.
 const CONNECTIONS: usize = 300;

@@ -29,14 +29,12 @@
 //! # });
 //! ```
 //!
-//! The suite checks each [`Duty`] with new nodes, through [`Transport`] and through
-//! [`DynTransport`](crate::DynTransport). It needs a tokio runtime with a clock, which may be paused. It does not
-//! measure speed and cannot detect tasks that a transport leaves behind; test that separately.
+//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused. It does
+//! not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
 
 mod checks;
 mod exchange;
 mod round_trips;
-mod twin;
 
 use std::fmt;
 use std::time::Duration;
@@ -60,7 +58,7 @@ pub trait Factory: Sync {
     fn nowhere(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
     /// Timeout of each step, longer than any handshake. Default 30 s.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_secs(30)
     }
 }
@@ -68,7 +66,7 @@ pub trait Factory: Sync {
 /// The requirements that [`Transport`] documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
-pub enum Duty {
+pub enum Requirement {
     /// The sender of a request is authenticated, and its reported address accepts requests.
     ProvenIdentities,
     /// Only the intended node answers a request.
@@ -95,17 +93,15 @@ pub enum Duty {
     Close,
     /// A peer that closes ends the requests that wait for it.
     PeerClosed,
-    /// [`DynTransport`](crate::DynTransport) behaves the same.
-    DynTwin,
 }
 
 /// A failed requirement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{duty:?}: {what}")]
+#[error("{requirement:?}: {what}")]
 #[non_exhaustive]
-pub struct Broken {
+pub struct Violation {
     /// The requirement.
-    pub duty: Duty,
+    pub requirement: Requirement,
     /// The observed behaviour.
     pub what: String,
 }
@@ -114,7 +110,7 @@ pub struct Broken {
 ///
 /// # Errors
 /// If a requirement fails.
-pub async fn run<F: Factory>(factory: &F) -> Result<(), Broken> {
+pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
     let bench = &mut Bench::new(factory);
     checks::proven_identities(bench).await?;
     checks::wrong_identity_refused(bench).await?;
@@ -128,21 +124,23 @@ pub async fn run<F: Factory>(factory: &F) -> Result<(), Broken> {
     checks::warmth(bench).await?;
     round_trips::round_trips(bench).await?;
     checks::close(bench).await?;
-    checks::peer_closed(bench).await?;
-    twin::dyn_twin(bench).await
+    checks::peer_closed(bench).await
 }
 
-impl Duty {
-    fn broken(self, what: impl fmt::Display) -> Broken {
+impl Requirement {
+    fn violation(self, what: impl fmt::Display) -> Violation {
         let what = what.to_string();
-        Broken { duty: self, what }
+        Violation {
+            requirement: self,
+            what,
+        }
     }
 
     /// Returns an error of this requirement if `holds` is false.
-    fn check(self, holds: bool, what: impl fmt::Display) -> Result<(), Broken> {
+    fn check(self, holds: bool, what: impl fmt::Display) -> Result<(), Violation> {
         match holds {
             true => Ok(()),
-            false => Err(self.broken(what)),
+            false => Err(self.violation(what)),
         }
     }
 }

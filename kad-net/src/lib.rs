@@ -4,15 +4,15 @@
 //!   kad-core's Request ──wire──► frame ──transport──► frame ──wire──► Request, proven
 //! ```
 //!
-//! - [`transport`] is the seam: a [`Transport`] moves opaque frames between nodes and proves who they are.
+//! - [`transport`] is the interface: a [`Transport`] moves opaque frames between nodes and authenticates the nodes.
 //! - [`wire`] turns messages into frames and back, and verifies every record on the way in.
 //! - [`memory`] is a transport inside one process, `quic` (on by default) one over the internet.
 //! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay and queue.
-//! - [`nat`] decides who can be reached and how: pure; the QUIC transport does what it wants.
-//! - [`places`] leaves some of a limited number of places to others.
+//! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them over QUIC.
+//! - [`semaphore`] shares a limited number of permits fairly between address groups.
 //! - [`conformance`] proves any [`Transport`], these two and yours.
 //!
-//! This crate decides nothing: whom to ask, how long to wait and what to keep is the business of `kad-core`. It retries
+//! This crate decides nothing: `kad-core` chooses which peers to ask, how long to wait and what to store. It retries
 //! nothing beyond one dial, and has no timeout of its own but that of a handshake. Without default features it is all
 //! of this except QUIC. The bytes are described in `docs/protocol.md`.
 #![forbid(unsafe_code)]
@@ -20,17 +20,19 @@
 pub mod conformance;
 pub mod line;
 pub mod memory;
+mod mutex;
 pub mod nat;
-pub mod places;
+#[cfg(feature = "quic")]
+mod peer;
 #[cfg(feature = "quic")]
 pub mod quic;
+pub mod semaphore;
 pub mod transport;
 pub mod wire;
 
 pub use kad_core::Failure;
 
 pub use self::transport::{
-    Answer, BoxError, BoxFuture, BoxReply, DynTransport, Inbound, MAX_FRAME, Reply, Transport,
-    TransportError, TransportStats, WireAddress,
+    Answer, BoxFuture, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats, WireAddress,
 };
-pub use self::wire::card;
+pub use self::wire::peer_record;

@@ -32,7 +32,7 @@ mod member;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +42,7 @@ use tokio::time::Instant;
 
 use self::member::{Member, State, Warm};
 use crate::line::{HANDSHAKE, Line};
+use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with [`Failure::Busy`].
@@ -136,7 +137,7 @@ impl Network {
     #[must_use]
     pub fn join_over(&self, id: NodeId, address: SocketAddr, line: Line) -> MemoryTransport {
         let (sender, inbox) = mpsc::channel(INBOX);
-        let mut inner = self.lock();
+        let mut inner = self.0.inner.lock();
         inner.joined += 1;
         let member = Arc::new(Member::new(Contact::new(id, address), inner.joined, sender, line));
         let previous = inner.members.insert(address, Arc::clone(&member));
@@ -171,7 +172,7 @@ impl Network {
     /// A second call replaces the first.
     pub fn part(&self, partition: impl IntoIterator<Item = SocketAddr>) {
         let partition = partition.into_iter().collect();
-        self.lock().partition = partition;
+        self.0.inner.lock().partition = partition;
     }
 
     /// Reverts [`part`](Self::part). Exchanges that were in flight between the parts stay lost.
@@ -180,17 +181,17 @@ impl Network {
     }
 
     fn can_exchange(&self, one: SocketAddr, other: SocketAddr) -> bool {
-        let inner = self.lock();
+        let inner = self.0.inner.lock();
         inner.partition.contains(&one) == inner.partition.contains(&other)
     }
 
     fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
-        self.lock().members.get(&address).cloned()
+        self.0.inner.lock().members.get(&address).cloned()
     }
 
     /// Removes a node, unless another one has its address by now.
     fn leave(&self, member: &Member) {
-        let mut inner = self.lock();
+        let mut inner = self.0.inner.lock();
         let address = member.contact.address;
         if inner
             .members
@@ -204,7 +205,7 @@ impl Network {
     /// Draws both directions at once, so that the order of draws is that in which requests begin.
     fn draw(&self) -> [Way; 2] {
         let Conditions { delay, loss } = &self.0.conditions;
-        let mut inner = self.lock();
+        let mut inner = self.0.inner.lock();
         std::array::from_fn(|_| {
             let spread = delay.end().saturating_sub(*delay.start());
             Way {
@@ -217,9 +218,9 @@ impl Network {
     /// Carries a frame over the line of the sender, the network and the line of the recipient.
     async fn carry(&self, from: &Member, to: Option<&Member>, bytes: usize, way: &Way) {
         let now = self.now();
-        let line = *from.queues().line();
+        let line = *from.queues.lock().line();
         let transit = self.transit(&line, to, bytes, way);
-        let left = from.queues().send(now, bytes);
+        let left = from.queues.lock().send(now, bytes);
         let sending = Sending {
             network: self,
             from,
@@ -230,25 +231,20 @@ impl Network {
         drop(sending);
         if let Some(to) = to {
             let arrives = left + transit;
-            let received = to.queues().receive(arrives, bytes, line.up);
+            let received = to.queues.lock().receive(arrives, bytes, line.up);
             wait(received.since(arrives)).await;
         }
     }
 
     /// The time of a frame between two lines, without that in their queues.
     fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, way: &Way) -> Duration {
-        let to = to.map_or(Line::IDEAL, |to| *to.queues().line());
-        from.transit(&to, way.delay, bytes, || self.lock().share())
+        let to = to.map_or(Line::IDEAL, |to| *to.queues.lock().line());
+        from.transit(&to, way.delay, bytes, || self.0.inner.lock().share())
     }
 
     fn now(&self) -> kad_core::Instant {
         let began = self.0.began.get_or_init(Instant::now);
         kad_core::Instant::ZERO + began.elapsed()
-    }
-
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        // No code panics while it holds this lock.
-        self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -274,7 +270,8 @@ struct Sending<'a> {
 impl Drop for Sending<'_> {
     fn drop(&mut self) {
         self.from
-            .queues()
+            .queues
+            .lock()
             .cancel(self.network.now(), self.bytes, self.left);
     }
 }
@@ -297,7 +294,7 @@ impl MemoryTransport {
         progress: Report<'_>,
     ) -> Result<Arc<Member>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE && self.member.queues().line().up != u64::MAX;
+        let waits = bytes > LARGE && self.member.queues.lock().line().up != u64::MAX;
         if waits {
             progress(false);
         }
@@ -387,8 +384,8 @@ impl MemoryTransport {
             let [there, back] = self.network.draw();
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
-            let left = self.member.queues().send(now, HANDSHAKE);
-            let line = *self.member.queues().line();
+            let left = self.member.queues.lock().send(now, HANDSHAKE);
+            let line = *self.member.queues.lock().line();
             let transit = |way| self.network.transit(&line, Some(&peer), HANDSHAKE, way);
             wait(left.since(now) + transit(&there) + transit(&back)).await;
         }

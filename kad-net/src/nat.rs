@@ -1,18 +1,19 @@
 //! NAT traversal as state machines without I/O: observed addresses, reachability, relay reservations, hole punching.
 //!
-//! The QUIC transport feeds them events and carries out their actions (`quic/reach.rs`). Their tests run against
-//! simulated NATs.
+//! `agent` joins those that a node needs all the time; `peer/reachability/service.rs` and the simulator in `tests/sim`
+//! drive it. `peer/connect/` drives the rest. The tests run against simulated NATs.
 //!
 //! ```text
-//!   handshakes ─► observation ─► candidates ─┐
-//!                      │                     ▼
-//!                      └─► reachability ─► role        dial_back (for others)
-//!                              │
-//!                 a client ────┴─► reservations ─► at their relays: relay
-//!                                        │
-//!   two peers that connect: candidates ─► coordinator ─► punch (─► birthday) ─► a direct path, or the relay stays
+//!   HELLO ─► observation ─► candidates ─┐
+//!                 │                     ▼
+//!                 └─► reachability ─► role        dial_back (for others)
+//!                         │
+//!            a client ────┴─► reservations ─► at their relays: relay
+//!                                   │
+//!   two peers that connect: candidates ─► coordinator ─► punch ─► a direct path, or the relay stays
 //! ```
 //!
+//! - [`agent`]: which peers to ask, which addresses to check, and the answers to other nodes.
 //! - [`observation`]: the addresses at which peers see this node, and the mapping behaviour of its NAT.
 //! - [`reachability`]: which of these addresses accept unsolicited packets, and so server or client mode (AutoNAT).
 //! - [`contacted`]: hosts that this node has sent packets to, whose dial-backs therefore prove nothing.
@@ -20,7 +21,6 @@
 //! - [`candidates`]: the order in which the addresses of a peer are dialled, and which of them may be punched.
 //! - [`coordinator`]: makes two peers begin hole punching at the same moment (DCUtR).
 //! - [`punch`]: one hole-punching attempt between two peers.
-//! - [`birthday`]: port prediction with many sockets, for a NAT with endpoint-dependent mapping.
 //! - [`reservations`]: the relays at which a node in client mode holds reservations (Circuit Relay v2).
 //! - [`relay`]: limits on the traffic that this node forwards for others.
 //! - [`model`]: simulated NATs, for tests and simulators only.
@@ -35,17 +35,17 @@
 //!
 //! No machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
 
-pub mod birthday;
+pub mod agent;
 pub mod candidates;
 pub mod contacted;
 pub mod coordinator;
 pub mod dial_back;
-mod draws;
+mod keyed_rng;
 pub mod model;
 pub mod observation;
 pub(crate) mod prefix;
 pub mod punch;
-pub(crate) mod ration;
+pub(crate) mod rate_limit;
 pub mod reachability;
 pub mod relay;
 pub mod reservations;

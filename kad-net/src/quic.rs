@@ -1,52 +1,44 @@
-//! Requests over QUIC: authenticated by the keys of both nodes, encrypted, one stream for each.
+//! The QUIC transport: DHT requests between authenticated nodes, and connections to peers by their id.
 //!
 //! ```text
-//!  request ─► pool ─► exchange ─► quinn ─► OwnSocket ─► UDP
-//!               │ none                        ▲
-//!               └──► connect (dial, race) ────┤
-//!  accept ◄── queue ◄── exchange ◄── serve ◄──┘
+//!  request ─► pool ─► rpc ─► quinn ─► socket ─► UDP
+//!               │ none                  ▲
+//!               └────► dial ────────────┤
+//!  accept ◄── queue ◄── rpc ◄── accept ◄┘
 //! ```
 //!
-//! Every node is client and server with one Ed25519 key, shown in a bare certificate; the id of a node is a hash of
-//! that key, so a handshake proves it. The application protocol name carries the network, so members of different
-//! networks never get as far as a request. Of a stream, the first byte is its kind (1: a request), then comes one
-//! frame, then the end; the answer is one frame and the end. quinn and rustls appear in no public signature.
+//! Each node is client and server with one Ed25519 key, and its id is a hash of that key, so that a handshake proves
+//! it. The ALPN protocol name contains the network, so that members of different networks cannot connect. Each request
+//! has a stream of its own. quinn and rustls appear in no public signature.
 //!
-//! What it refuses to do: it knows no message, retries nothing except once on a pooled connection that turns out dead,
-//! and has no timeout for requests (the one who asks has); it has no 0-RTT and no resumption, which are replayable.
+//! The transport knows no Kademlia message and has no request timeout. It repeats a request only if a pooled connection
+//! turns out to be dead. It uses neither 0-RTT nor resumption, as both allow replays.
 //!
-//! # Bounds
-//! [`QuicLimits`] names them and what happens when one is reached. In addition a peer may have four of the largest
-//! frames under way to us on a connection, and we hold eight for it.
+//! The files of this folder serve DHT requests only. `peer` adds NAT traversal and connections by id; the
+//! two meet in [`QuicTransport`], and the folder knows the rest only as an `Extension`.
+//!
+//! [`QuicLimits`] bounds all resources. A peer may also have four of the largest frames in flight on a connection, and
+//! this node keeps eight unacknowledged ones for it.
 
-mod address;
-mod application;
-mod carrier;
-mod config;
-mod congestion;
-mod connect;
-mod connection;
+pub(crate) mod accept;
+pub(crate) mod address;
+pub(crate) mod clock;
+pub(crate) mod config;
+pub(crate) mod counters;
+pub(crate) mod dial;
 mod dials;
+pub(crate) mod dual_stack;
 mod duplicate;
-mod endpoint;
-mod error;
-mod exchange;
-mod families;
-mod listener;
-mod meet;
-mod mux;
-mod path;
-mod peering;
-mod pool;
-mod reach;
-mod relayed;
-mod serve;
-mod settled;
-mod shared;
-mod socket;
-mod stream;
-mod tasks;
-mod tls;
+pub(crate) mod endpoint;
+pub(crate) mod error;
+pub(crate) mod extension;
+mod frame;
+pub(crate) mod pool;
+pub(crate) mod rpc;
+pub(crate) mod socket;
+pub(crate) mod state;
+pub(crate) mod tasks;
+pub(crate) mod tls;
 mod uplink;
 
 use std::fmt;
@@ -56,72 +48,109 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{Contact, NetworkId, NodeId};
+use kad_core::{Contact, Keypair, NetworkId, NodeId};
+use quinn::Endpoint;
 use tokio::sync::mpsc;
 
 pub use self::address::{ParseQuicAddressError, QuicAddress};
-pub use self::config::{BindError, QuicConfig, QuicLimits};
-pub use self::connection::{
-    ConnectError, Connection, ConnectionError, DatagramError, InvalidProtocol, MAX_PROTOCOL, Protocol,
-};
-pub use self::error::QuicError;
-pub use self::exchange::QuicReply;
-pub use self::listener::{ListenError, Listener};
-pub use self::meet::Witnessed;
-pub use self::path::{PathKind, PathReport};
-pub use self::reach::{Reach, ReachConfig, Standing};
-pub use self::socket::SocketStats;
-pub use self::stream::{Stream, StreamError};
+pub use self::config::QuicLimits;
+pub use self::counters::SocketStats;
+pub use self::error::{BindError, QuicError};
+pub use self::state::QuicReply;
 pub use self::tls::NetworkSecret;
+pub use crate::peer::connect::AddressHints;
+pub use crate::peer::reachability::{NetworkReport, Reach, ReachConfig};
+pub use crate::peer::session::connection::Connection;
+pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
+pub use crate::peer::session::connection::protocol::{InvalidProtocol, MAX_PROTOCOL, Protocol};
+pub use crate::peer::session::connection::stream::{Stream, StreamError};
+pub use crate::peer::session::listener::{ListenError, Listener};
+pub use crate::peer::session::path::{PathKind, PathReport};
 
+use self::clock::Clock;
+use self::counters::SocketCounters;
 use self::endpoint::Setup;
-use self::meet::Meetings;
-use self::mux::Mux;
-use self::reach::{Driver, Start};
-use self::shared::{Request, Shared};
-use self::socket::Line;
+use self::extension::Extension;
+use self::socket::DemuxSocket;
+use self::state::{Queues, Request, TransportState};
+use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::reachability::Role;
 use crate::nat::relay::RelayStats;
+use crate::peer::{self, Hooks, PeerNetwork};
 use crate::transport::{Answer, Inbound, MAX_FRAME, Transport, TransportStats, WireAddress as _};
 use crate::wire::Scope;
+use crate::wire::peer_record::PeerRecord;
+
+/// The configuration of a [`QuicTransport`].
+#[derive(Debug, Clone)]
+pub struct QuicConfig {
+    /// The identity of the node.
+    pub keypair: Keypair,
+    /// The network; members of another one cannot connect.
+    pub network: NetworkId,
+    /// The secret of a closed network: peers without it cannot connect. Use 32 random bytes, not a password, as
+    /// strangers can test secrets against what a node shows them. Default none.
+    pub secret: Option<NetworkSecret>,
+    /// Addresses to listen on: at most one of each address family. Port zero is any free port.
+    pub listen: Vec<SocketAddr>,
+    /// Resource limits.
+    pub limits: QuicLimits,
+    /// Reachability and relaying.
+    pub reach: ReachConfig,
+}
+
+impl QuicConfig {
+    /// A configuration with the default limits.
+    #[must_use]
+    pub fn new(keypair: Keypair, network: NetworkId, listen: Vec<SocketAddr>) -> Self {
+        Self {
+            keypair,
+            network,
+            secret: None,
+            listen,
+            limits: QuicLimits::default(),
+            reach: ReachConfig::default(),
+        }
+    }
+}
 
 /// A [`Transport`] over QUIC.
 ///
-/// Dropping it ends everything without waiting; [`close`](Transport::close) waits.
+/// Dropping it closes everything at once; [`close`](Transport::close) waits.
 pub struct QuicTransport {
-    shared: Arc<Shared>,
-    id: NodeId,
+    pub(crate) state: Arc<TransportState>,
+    pub(crate) peers: Arc<PeerNetwork>,
+    pub(crate) id: NodeId,
     network: NetworkId,
     address: QuicAddress,
     requests: tokio::sync::Mutex<mpsc::Receiver<Request>>,
 }
 
-/// What a QUIC transport has counted beyond [`TransportStats`].
+/// Statistics beyond [`TransportStats`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuicStats {
-    /// Datagrams and errors of the sockets.
+    /// Datagrams and socket errors.
     pub socket: SocketStats,
-    /// Streams of peers of a kind that we do not know.
+    /// Streams of peers with an unknown type.
     pub unknown_streams: u64,
     /// Requests of peers that did not arrive in time, and answers that a peer did not read in time.
     pub slow_streams: u64,
-    /// Streams of peers on connections of applications that were refused: too many, too slow, or against the rules.
+    /// Refused streams on application connections: too many, too slow, or against the protocol.
     pub refused_streams: u64,
-    /// Handshakes that had to prove their address first.
+    /// Handshakes that had to prove their address by a Retry.
     pub retries: u64,
-    /// Requests of peers about how they can be reached.
+    /// Requests of peers about NAT traversal.
     pub reach_requests: u64,
-    /// What is relayed for others.
+    /// Traffic relayed for others.
     pub relay: RelayStats,
 }
 
 impl QuicTransport {
-    /// Opens the sockets and begins to accept connections. Must be called from within a tokio runtime with IO and time
-    /// enabled.
+    /// Opens the sockets and accepts connections. Call it within a tokio runtime with IO and time enabled.
     ///
     /// # Errors
-    /// When a socket cannot be opened; nothing stays open then.
+    /// If a socket cannot be opened. Nothing stays open.
     pub fn bind(config: QuicConfig) -> Result<Self, BindError> {
         let QuicConfig {
             keypair,
@@ -129,7 +158,7 @@ impl QuicTransport {
             secret,
             listen,
             limits,
-            reach: reach_config,
+            reach,
         } = config;
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
         let Some(first) = listen.first().copied() else {
@@ -143,94 +172,71 @@ impl QuicTransport {
                 });
             }
         }
-        let sockets = listen
+        let opened = listen
             .iter()
             .map(|address| socket::open(*address).map(|socket| (*address, socket)))
             .collect::<Result<Vec<_>, _>>()?;
 
         let id = keypair.node_id();
         let setup = Setup::new(&keypair, network, secret, &limits)?;
-        let mux = Arc::new(Mux::new(Arc::new(Line::default())));
-        let (sender, requests) = mpsc::channel(limits.inbound_requests.max(1));
-        let meetings = Meetings::new(&reach_config);
-        let (reach, inbox) = Reach::new(reach_config.first_role());
-        let shared = Arc::new(Shared::new(
+        let (sockets, clock) = (Arc::new(SocketCounters::default()), Clock::new());
+        let hooks = Arc::new(Hooks::new(sockets.clone(), clock));
+        let (dht, requests) = mpsc::channel(limits.inbound_requests.max(1));
+        let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
+        let state = Arc::new(TransportState::new(
             id,
             limits,
             setup,
-            mux.clone(),
-            reach,
-            meetings,
-            sender,
+            sockets.clone(),
+            clock,
+            hooks.clone(),
+            Queues { dht, nat },
         ));
-        let Some(alive) = shared.tasks.token() else {
+        let Some(alive) = state.tasks.token() else {
             return Err(BindError::NoAddress);
         };
 
-        let mut bound = Vec::with_capacity(sockets.len());
-        let mut listening = Vec::with_capacity(sockets.len());
-        let mut endpoints = Vec::with_capacity(sockets.len());
-        for (address, socket) in sockets {
-            let endpoint = shared.setup.endpoint(socket, mux.clone(), alive.clone());
+        let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
+        for (address, socket) in opened {
+            let extension: Arc<dyn Extension> = hooks.clone();
+            let endpoint = DemuxSocket::wrap(socket, sockets.clone(), extension, alive.clone())
+                .and_then(|socket| state.setup.endpoint(socket));
             let endpoint = endpoint.map_err(|e| BindError::of_io(address, e))?;
-            let local = endpoint.local_addr().map_err(|e| BindError::of_io(address, e))?;
-            listening.push(local);
-            bound.push(reachable(local));
+            bound.push(endpoint.local_addr().map_err(|e| BindError::of_io(address, e))?);
             endpoints.push(endpoint);
         }
-        let relayed = shared.setup.relayed_endpoint(mux);
-        let relayed = relayed.map_err(|e| BindError::of_io(first, e))?;
-        for endpoint in endpoints.iter().chain([&relayed]) {
-            tokio::spawn(serve::listen(shared.clone(), endpoint.clone(), alive.clone()));
+        let reachable: Vec<_> = bound.iter().copied().map(reachable).collect();
+        state.endpoints.lock().clone_from(&endpoints);
+        let peers = PeerNetwork::start(&state, &hooks, reach, &keypair, bound, nat_requests, &alive);
+        let peers = peers.map_err(|e| BindError::of_io(first, e))?;
+        for endpoint in endpoints {
+            tokio::spawn(accept::listen(state.clone(), endpoint, alive.clone()));
         }
-        shared
-            .endpoints
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .extend(endpoints);
-        shared
-            .relayed
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .replace(relayed);
-        meet::begin(&shared, &reach_config);
-        let driver = Driver::new(Start {
-            shared: shared.clone(),
-            alive,
-            config: reach_config,
-            bound: listening,
-            inbox,
-            seed: reach::seed(&keypair),
-        });
-        // There is one for each transport, and this is a new one.
-        if let Some(driver) = driver {
-            tokio::spawn(driver.run());
-        }
-        let address = QuicAddress::new(&bound).unwrap_or_else(|| first.into());
         Ok(Self {
-            shared,
+            state,
+            peers,
             id,
             network,
-            address,
+            address: QuicAddress::new(&reachable).unwrap_or_else(|| first.into()),
             requests: tokio::sync::Mutex::new(requests),
         })
     }
 
-    /// Accepts the connections that peers open for this protocol, until the listener is dropped.
+    /// Accepts connections of peers for this protocol, until the listener is dropped.
     ///
     /// # Errors
     /// [`ListenError`]; nothing has changed then.
     pub fn listen(&self, protocol: Protocol) -> Result<Listener, ListenError> {
         let (listener, queue) = Listener::new(protocol.clone());
-        self.shared.peerings.listen(protocol, queue)?;
+        self.peers.sessions.listen(protocol, queue)?;
         Ok(listener)
     }
 
-    /// Connects to a peer that can be dialled at these addresses, over the path that there is or a new one.
+    /// Connects to a peer over the existing path, or dials these addresses.
     ///
     /// # Errors
-    /// [`ConnectError`]: [`Unreachable`](ConnectError::Unreachable) if no path there is found within
-    /// [`QuicLimits::handshake_timeout`], or what the peer answered.
+    /// [`ConnectError::Unreachable`] if no address answers within [`QuicLimits::handshake_timeout`], or the refusal of
+    /// the peer.
     ///
     /// # Cancel safety
     /// Dropping the future gives up; a path that was opened stays for half a minute.
@@ -239,69 +245,105 @@ impl QuicTransport {
         to: &Contact<QuicAddress>,
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
-        let hold = self.shared.peerings.with(to.id)?;
-        let peering = hold.peering();
-        if peering.best().borrow().is_none() {
-            let dialled = connect::dial_application(&self.shared, &to.address, to.id).await;
-            let connection = dialled.map_err(|error| match error {
-                QuicError::Busy => ConnectError::Busy,
-                QuicError::Closed => ConnectError::Closed,
-                QuicError::Ourselves => ConnectError::Ourselves,
-                error => ConnectError::Unreachable {
-                    reason: error.to_string(),
-                },
-            })?;
-            let remote = address::canonical(connection.remote_address());
-            peering.add_path(
-                connection,
-                path::Path {
-                    kind: PathKind::of_address(remote),
-                    relay: None,
-                    remote,
-                    dialled: true,
-                    why: "dialled at a known address".into(),
-                    keep: None,
-                },
-            );
-        }
-        peering.connect(protocol).await
+        let sockets = to.address.sockets();
+        let candidate = |address: &SocketAddr| Candidate {
+            address: *address,
+            kind: match PathKind::of_address(*address) {
+                PathKind::Lan => CandidateKind::Lan,
+                _ => CandidateKind::Verified,
+            },
+        };
+        let peer_record = PeerRecord {
+            candidates: sockets.iter().map(candidate).collect(),
+            ..PeerRecord::default()
+        };
+        // Private addresses in a peer record alone are not dialled.
+        let hints = AddressHints {
+            heard: sockets.to_vec(),
+            hosts: Vec::new(),
+        };
+        self.connect_with_hints(to.id, &peer_record, &hints, protocol)
+            .await
     }
 
-    /// The network of this machine has changed: paths that work today may be dead without a word, so others are looked
-    /// for, and any new one replaces them, until something is heard on them.
+    /// Connects to a peer by its id, over the existing path or by its peer record. It dials the addresses in the
+    /// record, and connects through a relay at the same time. The first path is used, and better ones replace it later
+    /// ([`Connection::path`]).
+    ///
+    /// # Errors
+    /// [`ConnectError::Unreachable`] with the attempts if no path is found within about 15 seconds, or the refusal of
+    /// the peer.
+    ///
+    /// # Cancel safety
+    /// Dropping the future gives up; a path that was opened stays for half a minute.
+    pub async fn connect(
+        &self,
+        to: NodeId,
+        peer_record: &PeerRecord<QuicAddress>,
+        protocol: Protocol,
+    ) -> Result<Connection, ConnectError> {
+        self.connect_with_hints(to, peer_record, &AddressHints::default(), protocol)
+            .await
+    }
+
+    /// The same with addresses from third parties, which are necessary to find a peer in the local network.
+    ///
+    /// # Errors
+    /// As [`connect`](Self::connect).
+    ///
+    /// # Cancel safety
+    /// As [`connect`](Self::connect).
+    pub async fn connect_with_hints(
+        &self,
+        to: NodeId,
+        peer_record: &PeerRecord<QuicAddress>,
+        hints: &AddressHints,
+        protocol: Protocol,
+    ) -> Result<Connection, ConnectError> {
+        peer::connect::connect(&self.peers, to, peer_record, hints, protocol).await
+    }
+
+    /// Replaces the peer record of a connected peer. Its relays change while it is offline, so read its record again
+    /// while [`Connection::path`] reports no path.
+    pub fn update_peer_record(
+        &self,
+        peer: NodeId,
+        peer_record: &PeerRecord<QuicAddress>,
+        hints: &AddressHints,
+    ) {
+        peer::connect::update(&self.peers, peer, peer_record, hints);
+    }
+
+    /// The local network has changed. Existing paths may be dead, so new ones are tried and preferred until an old one
+    /// answers.
     pub fn network_changed(&self) {
-        self.shared.network_changed();
+        self.peers.network_changed();
     }
 
-    /// From now on no datagram leaves and none is taken in: to its peers the node looks as if its power had gone, with
-    /// no word of farewell. For tests of what happens then; there is no way back.
+    /// Drops all datagrams from now on, in both directions, as if the machine had lost power. For tests; it cannot be
+    /// undone.
     pub fn silence(&self) {
-        self.shared.line.silence();
+        self.state.sockets.silence();
     }
 
-    /// How this node is reached.
+    /// The reachability of this node.
     #[must_use]
     pub fn reach(&self) -> &Reach {
-        &self.shared.reach
+        &self.peers.reach
     }
 
-    /// What it has counted beyond [`TransportStats`].
+    /// Statistics beyond [`TransportStats`].
     #[must_use]
     pub fn quic_stats(&self) -> QuicStats {
-        let counters = &self.shared.counters;
+        let counters = &self.state.counters;
         QuicStats {
-            socket: self.shared.line.stats(),
+            socket: self.state.sockets.stats(),
             unknown_streams: counters.unknown_streams.load(Relaxed),
             slow_streams: counters.slow_streams.load(Relaxed),
-            refused_streams: self.shared.peerings.refused_streams.load(Relaxed),
+            refused_streams: self.peers.sessions.refused_streams.load(Relaxed),
             retries: counters.retries.load(Relaxed),
             reach_requests: counters.reach_requests.load(Relaxed),
-            relay: self.shared.mux.relay().map_or_else(RelayStats::default, |relay| {
-                relay
-                    .lock()
-                    .unwrap_or_else(std::sync::PoisonError::into_inner)
-                    .stats()
-            }),
+            relay: self.peers.relay_stats(),
         }
     }
 }
@@ -311,10 +353,10 @@ impl Transport for QuicTransport {
     type Reply = QuicReply;
     type Error = QuicError;
 
-    /// The id and the addresses that the sockets are bound to.
+    /// The id and the bound addresses.
     ///
-    /// A socket that listens on every interface (`0.0.0.0`, `::`) is reported as loopback with its port: which of the
-    /// machine's addresses others can reach cannot be known here, only be learned from them.
+    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can tell which address
+    /// reaches this machine.
     fn local(&self) -> Contact<QuicAddress> {
         Contact::new(self.id, self.address.clone())
     }
@@ -323,15 +365,15 @@ impl Transport for QuicTransport {
         Some(self.network)
     }
 
-    /// Learns who is at an address, by a handshake of at most [`QuicLimits::handshake_timeout`]; the connection goes
-    /// into the pool. The contact has the one socket address that answered first.
+    /// Connects to an address within [`QuicLimits::handshake_timeout`] and returns the node there, with the socket
+    /// address that answered first.
     async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
-        let link = connect::dial(&self.shared, address, None).await?;
+        let link = dial::dial(&self.state, address, None).await?;
         let link = link.link();
         Ok(Contact::new(
             link.peer,
             if link.dialled {
-                link.address.clone()
+                link.at.into()
             } else {
                 address.clone()
             },
@@ -351,65 +393,71 @@ impl Transport for QuicTransport {
         if frame.len() > MAX_FRAME {
             return Err(QuicError::FrameTooLarge { size: frame.len() });
         }
-        let (link, warm) = connect::link_to(&self.shared, to).await?;
-        let asked =
-            exchange::ask_reporting(&self.shared, &link, exchange::STREAM_RPC, frame.clone(), progress);
+        let (link, warm) = dial::get_or_dial(&self.state, to).await?;
+        let asked = rpc::ask_reporting(&self.state, &link, rpc::STREAM_RPC, frame.clone(), progress);
         let broken = match asked.await {
             Ok((frame, took)) => return Ok(Answer { frame, warm, took }),
             Err(broken) => broken,
         };
-        if self.shared.tasks.token().is_none() {
+        if self.state.tasks.token().is_none() {
             return Err(QuicError::Closed);
         }
         if !(warm && broken.before_answer) {
             return Err(broken.error);
         }
-        // The peer restarted, or closed it while we were asking: one more time, over a connection that is new for sure.
-        self.shared.pool.remove(link.link());
+        // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
+        self.state.pool.remove(link.link());
         drop(link);
-        let (link, warm) = connect::link_to(&self.shared, to).await?;
-        match exchange::ask_reporting(&self.shared, &link, exchange::STREAM_RPC, frame, progress).await {
+        let (link, warm) = dial::get_or_dial(&self.state, to).await?;
+        match rpc::ask_reporting(&self.state, &link, rpc::STREAM_RPC, frame, progress).await {
             Ok((frame, took)) => Ok(Answer { frame, warm, took }),
-            Err(_) if self.shared.tasks.token().is_none() => Err(QuicError::Closed),
+            Err(_) if self.state.tasks.token().is_none() => Err(QuicError::Closed),
             Err(broken) => Err(broken.error),
         }
     }
 
-    /// Of several addresses, those at which it was reached, and that at which it is met now, as far as it has proven
-    /// it. Nothing for a node that tells nobody of others, as it only asks, and where there is nobody to protect from
-    /// lies.
+    /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
+    /// and in private networks.
     fn proven(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
-        let tells = self.shared.reach.standing().borrow().role == Role::Server;
-        if !tells || self.shared.meetings.scope() == Scope::Any {
+        let tells = self.peers.reach.network_report().borrow().role == Role::Server;
+        if !tells || self.peers.connector.scope() == Scope::Any {
             return None;
         }
-        let link = self.shared.pool.open(&to.id)?;
-        let met = link.link().whereabouts().at;
+        let link = self.state.pool.open(&to.id)?;
+        let met = link.link().at;
         let asked = to.address.sockets();
-        // A server that calls us may do so from another port than the one at which it was reached.
+        // An inbound connection may come from another port than the server's.
         let at = match asked {
             [one] if !link.link().dialled => *one,
             _ => met,
         };
-        let address = self.shared.with_other_family(&to.id, at.into());
+        let address = self.state.with_other_family(&to.id, at.into());
         (address != to.address).then_some(address)
+    }
+
+    /// Adds the address in the other family. In an idle network, a routing table would get it up to an hour later, and
+    /// IPv6-only nodes could not reach the contact until then.
+    fn complete(&self, contact: &mut Contact<QuicAddress>) {
+        if self.peers.connector.scope() == Scope::Global {
+            contact.address = self.state.with_other_family(&contact.id, contact.address.clone());
+        }
     }
 
     async fn accept(&self) -> Option<Inbound<QuicAddress, QuicReply>> {
         self.requests.lock().await.recv().await
     }
 
-    /// Closes all connections, tells the peers, and waits until all tasks have ended: at most two seconds, if a peer
-    /// cannot be told or somebody still holds a [`QuicReply`]. The ports are free afterwards.
+    /// Closes all connections and waits until the peers know and all tasks have ended, but at most two seconds. The
+    /// ports are free afterwards, unless a [`QuicReply`] is still held.
     async fn close(&self) {
-        let endpoints = self.shared.shut();
+        let endpoints = self.shut();
         let all = async {
             for endpoint in endpoints {
                 endpoint.wait_idle().await;
             }
-            // Requests that were not accepted hold their connections, and these the sockets.
+            // Queued requests keep their connections and so the sockets open.
             while self.accept().await.is_some() {}
-            self.shared.tasks.all_gone().await;
+            self.state.tasks.all_gone().await;
         };
         if tokio::time::timeout(CLOSE_TIMEOUT, all).await.is_err() {
             tracing::debug!("closed without waiting for the last connection to end");
@@ -417,7 +465,7 @@ impl Transport for QuicTransport {
     }
 
     fn stats(&self) -> TransportStats {
-        let counters = &self.shared.counters;
+        let counters = &self.state.counters;
         TransportStats {
             connections: counters.connections.load(Relaxed),
             dialled: counters.dialled.load(Relaxed),
@@ -433,7 +481,7 @@ impl Transport for QuicTransport {
 
 impl Drop for QuicTransport {
     fn drop(&mut self) {
-        self.shared.shut();
+        self.shut();
     }
 }
 
@@ -446,7 +494,16 @@ impl fmt::Debug for QuicTransport {
     }
 }
 
-/// Where a socket that listens on every interface can be reached for sure: from the same machine.
+impl QuicTransport {
+    /// Closes everything. The endpoints still have to notify the peers.
+    fn shut(&self) -> Vec<Endpoint> {
+        self.state.tasks.end();
+        let relayed = self.peers.shut();
+        relayed.into_iter().chain(self.state.shut()).collect()
+    }
+}
+
+/// An address that reaches a bound socket from the same machine.
 fn reachable(bound: SocketAddr) -> SocketAddr {
     let ip = match bound.ip() {
         IpAddr::V4(v4) if v4.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
@@ -456,6 +513,6 @@ fn reachable(bound: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, bound.port())
 }
 
-/// How long closing may take. A farewell is sent at once and kept up for three probe timeouts, well below a second on
-/// most paths.
+/// Longest wait for the end of all connections. QUIC repeats CONNECTION_CLOSE for three probe timeouts, well below a
+/// second on most paths.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -12,14 +12,15 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{Address, Contact, Failure, NetworkId};
+use kad_core::wire::EncodeAddress;
+use kad_core::{Contact, Failure, NetworkId};
 
-/// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
-/// A transport refuses larger ones in both directions before it allocates memory for them.
-pub const MAX_FRAME: usize = 80 * 1024;
+pub use kad_core::wire::MAX_FRAME;
 
-/// An address that the wire codec can encode: a bounded list of IP socket addresses.
-pub trait WireAddress: Address + Eq + Hash + Ord + Send + Sync + fmt::Debug + fmt::Display + 'static {
+/// An address that consists of a few IP sockets.
+pub trait WireAddress:
+    EncodeAddress + Eq + Hash + Ord + Send + Sync + fmt::Debug + fmt::Display + 'static
+{
     /// Most socket addresses in one address.
     const MAX_SOCKETS: usize = 4;
 
@@ -118,6 +119,12 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    /// Adds to a contact, which is about to be returned to a peer, the addresses that the transport has verified since
+    /// its last answer. The default adds none.
+    fn complete(&self, contact: &mut Contact<Self::Address>) {
+        let _ = contact;
+    }
+
     /// The next request of a peer, or `None` once the transport is closed.
     ///
     /// # Cancel safety
@@ -188,119 +195,5 @@ pub struct TransportStats {
     pub bytes_received: u64,
 }
 
-/// A boxed future, as [`DynTransport`] returns it.
+/// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-
-/// A type-erased [`Reply`].
-pub struct BoxReply(Box<dyn ErasedReply>);
-
-impl BoxReply {
-    /// Sends the answer.
-    pub async fn send(self, frame: Bytes) {
-        self.0.send(frame).await;
-    }
-}
-
-impl fmt::Debug for BoxReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-trait ErasedReply: Send + fmt::Debug {
-    fn send(self: Box<Self>, frame: Bytes) -> BoxFuture<'static, ()>;
-}
-
-impl<R: Reply> ErasedReply for R {
-    fn send(self: Box<Self>, frame: Bytes) -> BoxFuture<'static, ()> {
-        Box::pin(Reply::send(*self, frame))
-    }
-}
-
-/// A type-erased [`TransportError`].
-#[derive(Debug)]
-pub struct BoxError(Box<dyn TransportError>);
-
-impl fmt::Display for BoxError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for BoxError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.0.source()
-    }
-}
-
-impl TransportError for BoxError {
-    fn failure(&self) -> Failure {
-        self.0.failure()
-    }
-}
-
-/// A dyn-compatible [`Transport`] for `Arc<dyn DynTransport<A>>`, with erased reply and error types.
-///
-/// Every [`Transport`] implements it, at the cost of one allocation per call.
-pub trait DynTransport<A>: Send + Sync + 'static {
-    /// See [`Transport::local`].
-    fn local(&self) -> Contact<A>;
-    /// See [`Transport::identify`].
-    fn identify<'a>(&'a self, address: &'a A) -> BoxFuture<'a, Result<Contact<A>, BoxError>>;
-    /// See [`Transport::request`].
-    fn request<'a>(&'a self, to: &'a Contact<A>, frame: Bytes) -> BoxFuture<'a, Result<Answer, BoxError>>;
-    /// See [`Transport::accept`].
-    fn accept(&self) -> BoxFuture<'_, Option<Inbound<A, BoxReply>>>;
-    /// See [`Transport::close`].
-    fn close(&self) -> BoxFuture<'_, ()>;
-    /// See [`Transport::stats`].
-    fn stats(&self) -> TransportStats;
-}
-
-impl<T: Transport> DynTransport<T::Address> for T {
-    fn local(&self) -> Contact<T::Address> {
-        Transport::local(self)
-    }
-
-    fn identify<'a>(
-        &'a self,
-        address: &'a T::Address,
-    ) -> BoxFuture<'a, Result<Contact<T::Address>, BoxError>> {
-        Box::pin(async move {
-            Transport::identify(self, address)
-                .await
-                .map_err(|e| BoxError(Box::new(e)))
-        })
-    }
-
-    fn request<'a>(
-        &'a self,
-        to: &'a Contact<T::Address>,
-        frame: Bytes,
-    ) -> BoxFuture<'a, Result<Answer, BoxError>> {
-        Box::pin(async move {
-            Transport::request(self, to, frame)
-                .await
-                .map_err(|e| BoxError(Box::new(e)))
-        })
-    }
-
-    fn accept(&self) -> BoxFuture<'_, Option<Inbound<T::Address, BoxReply>>> {
-        Box::pin(async move {
-            let Inbound { from, frame, reply } = Transport::accept(self).await?;
-            Some(Inbound {
-                from,
-                frame,
-                reply: BoxReply(Box::new(reply)),
-            })
-        })
-    }
-
-    fn close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(Transport::close(self))
-    }
-
-    fn stats(&self) -> TransportStats {
-        Transport::stats(self)
-    }
-}

@@ -1,5 +1,4 @@
-//! Asks one node again and again, and tells how long its answers took: what somebody notices who has that node in the
-//! table.
+//! Sends repeated requests to one node and prints its response times, as a peer with that node in its table sees them.
 //!
 //! `cargo run -p kad-node --example ask_often -- --count 100 --every 20 ID@HOST:PORT`
 //!
@@ -29,7 +28,7 @@ struct Args {
     /// Milliseconds from one question to the next; one that takes longer delays the next.
     #[arg(long, default_value_t = 20)]
     every: u64,
-    /// Whom.
+    /// The node to ask.
     #[arg(value_name = "ID@HOST:PORT")]
     peer: Peer,
 }

@@ -2,10 +2,10 @@
 //!
 //! `cargo run -p kad-node --example chat`
 //!
-//! Everybody knows the public keys of the others; in real life they would have exchanged them before. To say something
-//! is to write the next version of one's own record under the salt "chat". To listen is to read the records of the
-//! others now and then, and to print versions that were not seen before. Nobody can speak for somebody else: the nodes
-//! that hold a record check its signature, and so does whoever reads it.
+//! Each participant knows the public keys of the others; in real life they would have exchanged them before. To say
+//! something is to write the next version of one's own record under the salt "chat". To listen is to read the records
+//! of the others now and then, and to print versions that were not seen before. Messages cannot be forged: the nodes
+//! that hold a record check its signature, and so does every reader.
 
 #![allow(clippy::print_stdout)] // Printing is what examples are for.
 
@@ -24,7 +24,7 @@ const SALT: &[u8] = b"chat";
 const POLL: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Somebody who takes part: a name, a node, and what they have read of the others.
+/// A participant: a name, a node, and what they have read of the others.
 struct Participant {
     name: &'static str,
     node: Node,
@@ -77,7 +77,7 @@ impl Participant {
         Ok(lines)
     }
 
-    /// Polls until somebody has said something.
+    /// Polls until another participant has said something.
     async fn wait_for_news(&mut self) -> Result<(), Box<dyn Error>> {
         let polling = async {
             while self.listen().await? == 0 {

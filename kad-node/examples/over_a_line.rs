@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use kad_core::Key;
-use kad_node::file::FileOptions;
+use kad_node::files::FileOptions;
 use kad_node::{Mdns, Node, Peer, PutOptions};
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
     let mut stored = None;
     let busy = look_up_until(node, async {
         let options = FileOptions::default().put(PutOptions::default().settle(true));
-        stored = Some(node.put_file(file, options, |_| {}).await);
+        stored = Some(node.files().put(file, options, |_| {}).await);
     })
     .await;
     let took = began.elapsed().as_secs_f64();

@@ -28,7 +28,7 @@ const JOIN_AT_ONCE: usize = 8;
 const BETWEEN_LOOKS: Duration = Duration::from_millis(250);
 const MAX_LOOKS: u32 = 120;
 
-/// So many nodes are told to those who want to begin somewhere; bootstrap lists of real networks are not longer.
+/// The number of nodes listed for bootstrapping; the lists of real networks are no longer.
 const MAX_TOLD: usize = 4;
 
 /// Many public nodes in one process.
@@ -37,7 +37,7 @@ struct Args {
     /// The name of the network.
     #[arg(long, default_value = "public")]
     network: String,
-    /// Relay for nobody, and ask nobody how the nodes are reached.
+    /// Disable relaying and reachability checks.
     #[arg(long)]
     no_relay: bool,
     /// Where the nodes listen: one node for each. One of both families of IP has two, with a comma between.
@@ -98,7 +98,7 @@ pub(crate) async fn start(
     let mut nodes = vec![builder(first).spawn().await?];
     for some in rest.chunks(JOIN_AT_ONCE) {
         let joining = some.iter().enumerate().map(|(place, address)| {
-            // Each through others, so that nobody has to take them all.
+            // Each node joins through different ones, to spread the load.
             let half = (nodes.len() + place) / 2;
             let known = [half, half / 2].map(|index| peer(&nodes[index.min(nodes.len() - 1)]));
             let builder = known.into_iter().fold(builder(address), Builder::bootstrap);
@@ -112,7 +112,7 @@ pub(crate) async fn start(
         nodes.extend(joined);
     }
     if nodes.len() > 1 {
-        // Those that came first have seen few others, and the first one maybe nobody.
+        // Those that came first have seen few others, and the first one maybe none.
         let next = nodes.iter().skip(1).chain(&nodes[..1]);
         let again = stream::iter(nodes.iter().zip(next)).map(|(node, next)| async move {
             let next = [peer(next)];
@@ -146,8 +146,8 @@ pub(crate) async fn stop(nodes: Vec<Node>) {
 }
 
 fn builder(network: &str, scope: Scope, place: &Place) -> Builder {
-    // Nobody is there yet who could prove that these are reached. They are neighbours of nobody but each other: all
-    // would hear the announcements of all others, at every address of the machine, and 150 nodes did nothing else.
+    // No peer exists yet to confirm that these are reachable. They are neighbours only of each other: all would hear
+    // the announcements of all others, at every address of the machine, and 150 nodes did nothing else.
     let builder = Node::builder()
         .network(network)
         .scope(scope)

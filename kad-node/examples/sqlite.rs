@@ -1,6 +1,6 @@
-//! Records in SQLite: a node on a database of your choice.
+//! A node that keeps its records in SQLite, as an example of a `Backend` for another database.
 //!
-//! The backend is 100 lines. `cargo run -p kad-node --example sqlite` tests it, and then stores and reads a value.
+//! `cargo run -p kad-node --example sqlite` tests the backend, and then stores a value on two nodes.
 
 #![allow(clippy::print_stdout)] // Printing is what examples are for.
 
@@ -11,20 +11,20 @@ use std::sync::{Mutex, PoisonError};
 use bytes::Bytes;
 use kad_net::WireAddress as _;
 use kad_node::{Node, PutOptions};
-use kad_store::conformance::{self, Survives};
+use kad_store::conformance::{self, Durability};
 use kad_store::{Backend, Change, Order, StoreError, Table};
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
-/// Records in a file of SQLite.
+/// Records in an SQLite file.
 pub(crate) struct SqliteBackend {
     path: PathBuf,
-    /// Connections that are not in use. Each call takes one, so that readers wait neither for each other nor for a
-    /// commit.
+    /// Unused connections. Each call takes one or opens another, so that readers and the writer do not wait for each
+    /// other.
     idle: Mutex<Vec<Connection>>,
 }
 
 impl SqliteBackend {
-    /// Opens a file of records, or makes it.
+    /// Opens a file, or creates it.
     pub(crate) fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let (path, idle) = (path.as_ref().to_owned(), Mutex::default());
         let backend = Self { path, idle };
@@ -55,7 +55,7 @@ impl SqliteBackend {
 
     fn connect(&self) -> rusqlite::Result<Connection> {
         let connection = Connection::open(&self.path)?;
-        // Readers go on during a commit, and a commit is on the disk when it returns.
+        // WAL lets readers continue during a commit. FULL syncs each commit to the disk.
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;
         Ok(connection)
@@ -126,7 +126,9 @@ impl Backend for SqliteBackend {
 pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder = tempfile::tempdir()?;
     let open = |name: &str| SqliteBackend::open(folder.path().join(name));
-    for rule in conformance::run(Survives::Commits, |name| open(name).expect("a file can be made")) {
+    for rule in conformance::run(Durability::Persistent, |name| {
+        open(name).expect("the file can be created")
+    }) {
         println!("tested: {rule}");
     }
 

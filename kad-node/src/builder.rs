@@ -1,9 +1,8 @@
-//! Putting a node together.
+//! Configures, assembles and stops a node.
 
 mod assemble;
-mod directory;
-mod ending;
 mod scope;
+mod shutdown;
 mod sockets;
 
 use std::fmt;
@@ -12,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kad_core::{Config, Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport, ReachConfig};
@@ -21,19 +21,20 @@ use kad_store::store::Judge;
 use kad_store::{Backend, Limits};
 
 pub(crate) use self::assemble::Assembly;
-pub(crate) use self::directory::DataDirectory;
 use self::scope::automatic_scope;
-use self::sockets::{Silence, Sockets, teller};
-use crate::join::PROOF_WITHIN;
-use crate::policy::Registered;
-use crate::role::Presence;
-use crate::surroundings::Setting;
-use crate::{DenyList, Mdns, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity, snapshot};
+use self::sockets::{Silence, Sockets, notifier};
+use crate::connectivity::join::PROOF_WITHIN;
+use crate::connectivity::local_network::Setting;
+use crate::connectivity::role::Reachability;
+use crate::connectivity::saved_contacts;
+use crate::storage::data_directory::DataDirectory;
+use crate::storage::policy::Registered;
+use crate::{DenyList, Mdns, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity};
 
-/// The network that nodes belong to unless told otherwise.
+/// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
 
-/// Something without a `Debug` of its own.
+/// Implements `Debug` for a value that does not.
 #[derive(Clone)]
 struct Opaque<T>(Option<T>);
 
@@ -54,10 +55,9 @@ pub struct Builder {
     peers: Vec<Peer>,
     data: Option<PathBuf>,
     role: RoleChoice,
-    card: bool,
+    peer_record: bool,
     reach: bool,
     relay: bool,
-    birthday_punching: bool,
     stores: bool,
     validator: Registered,
     deny: Option<DenyList>,
@@ -70,7 +70,7 @@ pub struct Builder {
     table: TableMode,
     port_mapping: bool,
     mdns: Mdns,
-    /// How long a node that has to prove itself waits for that before it joins.
+    /// How long a node waits for a proof of its reachability before it joins.
     pub(crate) proof_within: Duration,
 }
 
@@ -85,10 +85,9 @@ impl Default for Builder {
             peers: Vec::new(),
             data: None,
             role: RoleChoice::Auto,
-            card: true,
+            peer_record: true,
             reach: true,
             relay: true,
-            birthday_punching: false,
             stores: true,
             validator: Registered::default(),
             deny: None,
@@ -106,8 +105,17 @@ impl Default for Builder {
     }
 }
 
+impl Node {
+    /// A builder with the defaults: a memory store, any free port on all interfaces, the network "nautilus".
+    #[must_use]
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+}
+
 impl Builder {
-    /// The identity. Default: the one in the data directory, made if there is none; without a data directory a new one.
+    /// The identity. Default: the one in the data directory, which is created if necessary; without a data directory, a
+    /// new one.
     #[must_use]
     pub fn keypair(mut self, keypair: Keypair) -> Self {
         self.keypair = Some(keypair);
@@ -121,54 +129,56 @@ impl Builder {
         self
     }
 
-    /// A secret of the network: nodes without it can neither join nor ask this node anything. Default none. It counts for
-    /// [`spawn`](Self::spawn); a transport of your own admits whom it wants.
+    /// A secret of the network: nodes without it can neither join nor send requests. Default none. Used only by
+    /// [`spawn`](Self::spawn); another transport decides itself which peers it accepts.
     #[must_use]
     pub fn network_secret(mut self, secret: NetworkSecret) -> Self {
         self.network_secret = Some(secret);
         self
     }
 
-    /// What the members of the network agree on. Other parameters make another network, even under the same name.
+    /// The parameters on which all members of the network agree. Other parameters make another network, even under the
+    /// same name.
     #[must_use]
     pub fn parameters(mut self, parameters: Parameters) -> Self {
         self.parameters = parameters;
         self
     }
 
-    /// One more UDP address to listen at, at most one for each family. Default `0.0.0.0:0` and `[::]:0`: any free port
-    /// of each family that the machine has.
+    /// Adds a UDP address to listen at, at most one for each address family. Default `0.0.0.0:0` and `[::]:0`: a free
+    /// port of each family that the machine supports.
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
         self
     }
 
-    /// One more node to begin with.
+    /// Adds a bootstrap node.
     #[must_use]
     pub fn bootstrap(mut self, peer: impl Into<Peer>) -> Self {
         self.peers.push(peer.into());
         self
     }
 
-    /// A directory for identity, records (redb) and contacts; made if it is not there. Default: everything in memory.
+    /// A directory for the identity, the records (redb) and the contacts, which is created if necessary. Default: all
+    /// of them are in memory.
     #[must_use]
     pub fn data(mut self, directory: impl Into<PathBuf>) -> Self {
         self.data = Some(directory.into());
         self
     }
 
-    /// Whether the node serves or only asks: one that only asks is in nobody's table and stores nothing for others.
-    /// Default [`RoleChoice::Auto`]: it serves once strangers have reached it, and stops when they no longer do. In
-    /// private networks ([`Scope::Any`]), and with a transport that does not find out, it serves from the start; in the
-    /// former until it dials into the internet.
+    /// Server or client mode. A client is in no routing table, and stores nothing for others. Default
+    /// [`RoleChoice::Auto`]: the node is a server while nodes that it has never contacted can reach it. In private
+    /// networks ([`Scope::Any`]) it is a server until it dials an address of the internet, and with a transport that
+    /// does not detect reachability always.
     #[must_use]
     pub fn role(mut self, choice: RoleChoice) -> Self {
         self.role = choice;
         self
     }
 
-    /// Only ask, as [`role`](Self::role) with [`RoleChoice::Client`]; `false` is [`RoleChoice::Auto`].
+    /// Client mode, as [`role`](Self::role) with [`RoleChoice::Client`]; `false` is [`RoleChoice::Auto`].
     #[must_use]
     pub fn read_only(self, read_only: bool) -> Self {
         self.role(match read_only {
@@ -177,89 +187,79 @@ impl Builder {
         })
     }
 
-    /// Whether the node leaves a card with those nearest to its id, which says where it is. Default true. Without one,
-    /// a node that nobody can dial is not found.
+    /// Whether the node publishes a peer record with its addresses and relays. Default true. Without it, other nodes do
+    /// not find a client.
     #[must_use]
-    pub fn card(mut self, card: bool) -> Self {
-        self.card = card;
+    pub fn peer_record(mut self, peer_record: bool) -> Self {
+        self.peer_record = peer_record;
         self
     }
 
-    /// Whether the node finds out how it can be reached, keeps places at relays while it cannot be dialled, and relays
-    /// for others while it serves. Default true. One that asks a few things and leaves needs none of it; it has no card
-    /// either.
+    /// Whether the node detects how others can reach it, reserves slots at relays while they cannot dial it, and relays
+    /// for others in server mode. Default true. Short-lived clients can turn it off; they then publish no peer record.
     #[must_use]
     pub fn reach(mut self, reach: bool) -> Self {
         self.reach = reach;
         self
     }
 
-    /// Whether the node relays for others while it serves, in small bounds: peers that nobody can dial have places at
-    /// it, and connections of theirs pass through it until they are direct. Default true.
+    /// Whether the node relays for others in server mode: peers that cannot be dialled reserve slots at it, and their
+    /// connections pass through it until they are direct. Default true. `RelayConfig` has the limits.
     #[must_use]
     pub fn relay(mut self, relay: bool) -> Self {
         self.relay = relay;
         self
     }
 
-    /// Whether the node tries many ports where punching fails between a NAT that gives every destination another port
-    /// and one that lets in only ports that were sent to. Both ends have to want it. Default false: it takes 256
-    /// sockets and as many mappings of the router at the one end, up to 1,750 small packets and mappings at the other
-    /// one, for half a minute.
-    #[must_use]
-    pub fn birthday_punching(mut self, birthday_punching: bool) -> Self {
-        self.birthday_punching = birthday_punching;
-        self
-    }
-
-    /// Whether the node stores records for others. Default true. One that does not still routes and keeps its own
-    /// records; a network of such nodes stores nothing at all (`docs/guarantees.md`). `stores` of
-    /// [`config`](Self::config) must not say no either.
+    /// Whether the node stores records for others, if `stores` of [`config`](Self::config) is set too. Default true.
+    /// Otherwise it still routes, and stores its own records. A network of such nodes stores nothing
+    /// (`docs/security.md`).
     #[must_use]
     pub fn stores(mut self, stores: bool) -> Self {
         self.stores = stores;
         self
     }
 
-    /// What judges the records of others, and those that this node publishes. Default: all that are valid are wanted.
+    /// Decides which records this node accepts from others and publishes. Default: all valid ones.
     #[must_use]
     pub fn validator(mut self, validator: impl Validator) -> Self {
         self.validator = Registered(Some(Arc::new(validator)));
         self
     }
 
-    /// Keys and publishers that this node does not serve; what it holds of them is removed before it starts. Default
-    /// none. [`Node::deny`] gives another list later.
+    /// Keys and publishers whose records this node refuses; stored ones are removed before it starts. Default none.
+    /// [`Node::deny`] replaces the list.
     #[must_use]
     pub fn deny(mut self, list: DenyList) -> Self {
         self.deny = Some(list);
         self
     }
 
-    /// Which addresses to hear of. Default [`Scope::Any`] if every listen address is private or loopback, or if the
-    /// first peers are; else [`Scope::Global`].
+    /// The addresses that this node accepts from others. Default [`Scope::Any`] if all listening addresses are
+    /// private, or if no bootstrap node has a public address, otherwise [`Scope::Global`]. With
+    /// [`spawn_with`](Self::spawn_with) the default is [`Scope::Any`].
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scope = Some(scope);
         self
     }
 
-    /// How much the store may hold. `Limits::around` is the node's own id, whatever is given.
+    /// The limits of the store. `Limits::around` is always the node's own id.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
         self
     }
 
-    /// The database that holds the records, instead of a file in the data directory or memory. It belongs to this node
-    /// alone. All else stays as it is: the data directory holds the identity and the contacts.
+    /// The database for the records, which this node must not share. The data directory, if there is one, then has only
+    /// the identity and the contacts.
     #[must_use]
     pub fn store(mut self, backend: impl Backend) -> Self {
         self.store = Opaque(Some(Arc::new(backend)));
         self
     }
 
-    /// Another rule for what the store takes: for tests of networks in which some nodes do not keep the rules.
+    /// Another rule for which records the store accepts, for tests with nodes that violate the protocol.
     #[doc(hidden)]
     #[must_use]
     pub fn judge(mut self, judge: Judge) -> Self {
@@ -267,55 +267,65 @@ impl Builder {
         self
     }
 
-    /// The bounds of the QUIC transport.
+    /// The limits of the QUIC transport.
     #[must_use]
     pub fn quic_limits(mut self, limits: QuicLimits) -> Self {
         self.quic = limits;
         self
     }
 
-    /// The knobs of the core; start from [`Config::for_network`] with the same parameters. `role` of the builder
-    /// counts.
+    /// The configuration of the state machine; start from [`Config::for_network`] with the same parameters. Its
+    /// `read_only` is replaced by [`role`](Self::role).
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = Some(config);
         self
     }
 
-    /// Whom the node wants to know. Default [`TableMode::Kademlia`]. A full table widens the buckets and the limits of
-    /// address groups that the core's config has.
+    /// The kind of routing table. Default [`TableMode::Kademlia`]. A full table raises the limits for buckets and
+    /// address groups in [`config`](Self::config).
     #[must_use]
     pub fn table(mut self, table: TableMode) -> Self {
         self.table = table;
         self
     }
 
-    /// Whether to ask the router for a port, so that others reach a node behind a NAT. Default true; it is asked only
-    /// where the node listens at a private address, or everywhere, and hears of addresses of the internet
-    /// ([`Scope::Global`]). Without the feature `port-mapping` of this crate nobody is asked.
+    /// Whether to request a port mapping from the router, so that others can reach a node behind a NAT. Default true.
+    /// It applies only in [`Scope::Global`], to nodes that listen at a private address or at all addresses, and needs
+    /// the feature `port-mapping`.
     #[must_use]
     pub fn port_mapping(mut self, port_mapping: bool) -> Self {
         self.port_mapping = port_mapping;
         self
     }
 
-    /// Whether to announce the node in its network and to begin with neighbours that do. Default [`Mdns::Auto`].
-    /// Without the feature `mdns` of this crate it neither announces nor hears.
+    /// Whether to announce the node in the local network, and to join through nodes found there. Default
+    /// [`Mdns::Auto`]. Needs the feature `mdns`.
     #[must_use]
     pub fn mdns(mut self, mdns: Mdns) -> Self {
         self.mdns = mdns;
         self
     }
 
-    /// Starts a node with QUIC, and redb if there is a data directory, else memory. Joining goes on in the background;
-    /// wait for it with [`Node::joined`].
+    /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait for the first
+    /// contact, and [`Node::joined`] until the nearest nodes know this one.
     ///
     /// # Errors
-    /// One sentence about the port, the directory, the key or the store; see [`SpawnError`]. Nothing was overwritten.
+    /// [`SpawnError`]; no file was overwritten.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
-    pub async fn spawn(mut self) -> Result<Node, SpawnError> {
+    pub async fn spawn(self) -> Result<Node, SpawnError> {
+        self.spawn_boxed().await
+    }
+
+    /// The body of an `async fn` is compiled in each crate that awaits it. Boxed, the whole node is compiled here once.
+    #[inline(never)]
+    fn spawn_boxed(self) -> BoxFuture<'static, Result<Node, SpawnError>> {
+        Box::pin(self.spawn_quic())
+    }
+
+    async fn spawn_quic(mut self) -> Result<Node, SpawnError> {
         let files = self.data.as_deref().map(DataDirectory::open).transpose()?;
         let bits = u32::from(self.parameters.puzzle_bits);
         let keypair = match (self.keypair.take(), &files) {
@@ -339,12 +349,12 @@ impl Builder {
                 scope,
                 files
                     .as_ref()
-                    .is_some_and(|files| knows_somebody(files, &network)),
+                    .is_some_and(|files| has_saved_contacts(files, &network)),
             ),
             ..QuicConfig::new(keypair.clone(), network, listen.clone())
         };
         let transport = match QuicTransport::bind(quic.clone()) {
-            // Nobody has asked for a family that this machine does not have.
+            // The machine may have no IPv6.
             Err(_) if self.listen.is_empty() => {
                 listen.truncate(1);
                 QuicTransport::bind(QuicConfig {
@@ -355,7 +365,9 @@ impl Builder {
             bound => bound?,
         };
         let transport = Arc::new(transport);
-        let presence = self.reach.then(|| Presence::follow(transport.reach().standing()));
+        let presence = self
+            .reach
+            .then(|| Reachability::follow(transport.reach().network_report()));
         let setting = Setting {
             id: keypair.node_id(),
             network,
@@ -365,7 +377,7 @@ impl Builder {
             peers: self.peers.clone(),
             port_mapping: self.port_mapping && self.reach,
             mdns: self.mdns,
-            tell: teller(transport.clone()),
+            tell: notifier(transport.clone()),
         };
         let silence = {
             let transport = transport.clone();
@@ -386,12 +398,13 @@ impl Builder {
         .await
     }
 
-    /// Starts a node with a transport of your own. The listen addresses, the data directory and the bounds of QUIC do not
-    /// count; the transport must belong to `keypair` and to the network of this builder.
+    /// Starts a node with another transport, which must belong to `keypair` and to the network of this builder. The
+    /// listening addresses, the data directory and everything else that concerns QUIC and the local network have no
+    /// effect.
     ///
     /// # Errors
-    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not, [`SpawnError::Store`] if the store
-    /// cannot be read, [`SpawnError::System`].
+    /// [`SpawnError::OtherIdentity`] and [`SpawnError::OtherNetwork`] if it does not, [`SpawnError::Store`] if the
+    /// store cannot be read, [`SpawnError::System`].
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -421,23 +434,22 @@ impl Builder {
         .await
     }
 
-    /// What the QUIC transport does in order to be reached. `remembers`: whether the last run has left contacts.
-    fn reaching(&self, scope: Scope, remembers: bool) -> ReachConfig {
+    /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
+    fn reaching(&self, scope: Scope, has_contacts: bool) -> ReachConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.role = self.role;
         ReachConfig {
             scope,
             reachability,
             relay: (self.reach && self.relay).then(RelayConfig::default),
-            alone: self.peers.is_empty() && !remembers,
+            alone: self.peers.is_empty() && !has_contacts,
             quiet: !self.reach,
-            birthday_punching: self.birthday_punching,
             ..ReachConfig::default()
         }
     }
 }
 
-/// Where a node listens that is told nothing: any free port of both families, IPv4 first.
+/// The default listening addresses: a free port of both families, IPv4 first.
 pub(crate) fn anywhere() -> [SocketAddr; 2] {
     [
         (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -445,9 +457,9 @@ pub(crate) fn anywhere() -> [SocketAddr; 2] {
     ]
 }
 
-/// Whether the last run has left somebody to begin with.
-fn knows_somebody(files: &DataDirectory, network: &NetworkId) -> bool {
-    !snapshot::read::<QuicAddress>(&files.path("contacts.json"), network).is_empty()
+/// Whether the last run has saved contacts.
+fn has_saved_contacts(files: &DataDirectory, network: &NetworkId) -> bool {
+    !saved_contacts::read::<QuicAddress>(&files.path("contacts.json"), network).is_empty()
 }
 
 #[cfg(test)]
@@ -455,7 +467,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_relays_unless_it_was_told_not_to_or_keeps_out_of_all_of_it() {
+    fn a_node_relays_unless_relaying_or_reachability_is_off() {
         let relays = |builder: Builder| builder.reaching(Scope::Global, false).relay.is_some();
         assert!(relays(Node::builder()));
         assert!(!relays(Node::builder().relay(false)));
@@ -479,12 +491,5 @@ mod tests {
         let refused = spawn(&own, "another").await;
         assert!(matches!(refused, Err(SpawnError::OtherNetwork)), "{refused:?}");
         spawn(&own, DEFAULT_NETWORK).await.unwrap();
-    }
-
-    #[test]
-    fn a_node_tries_many_ports_only_when_it_was_told_to() {
-        let tries = |builder: Builder| builder.reaching(Scope::Global, false).birthday_punching;
-        assert!(!tries(Node::builder()));
-        assert!(tries(Node::builder().birthday_punching(true)));
     }
 }

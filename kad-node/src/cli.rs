@@ -1,7 +1,5 @@
-//! The command line: what there is to say, and how the outcome is told.
-//!
-//! Every command ends in one [`Answer`] or one [`Failure`]. Nothing here knows the protocol:
-//! commands call the library as any application would.
+//! The command line. Each command uses the library as other applications do, and returns an [`Answer`] or a
+//! [`Failure`].
 
 mod arguments;
 mod client;
@@ -10,55 +8,85 @@ mod connect;
 mod control;
 mod crawl;
 mod forward;
-mod get_many;
-mod holdings;
+mod get;
 mod inspect;
 mod invitation;
-mod keep;
 mod key;
 mod lists;
+mod log;
 mod mutable;
 mod parse;
 mod paths;
+mod pin;
+mod pinner;
 mod pipe;
 mod progress;
 mod provide;
-mod put_many;
+mod put;
 mod repair;
 mod reply;
 mod run;
 mod signals;
 mod status;
 mod stay;
+mod stored;
 mod streams;
 mod testnet;
 mod transfer;
 mod untrusted;
-mod values;
 mod watch;
 
+use std::fmt::Write as _;
 use std::future::Future;
 use std::io;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 use serde_json::json;
 
+use self::log::Log;
 use self::reply::{Answer, Failure};
 use self::signals::Stop;
 
-/// A node of a Kademlia network, and the tools to use one
+/// Run a Kademlia node, store and fetch data, and connect to other nodes
 #[derive(Debug, Parser)]
-#[command(name = "kad-node", version, propagate_version = true, after_help = EXAMPLES)]
+#[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
-    /// Print one JSON object on the last line of standard output, errors included
+    /// Print the result, or the error, as JSON
     #[arg(long, global = true)]
     json: bool,
+    /// Log what the command does to standard error; twice for more
+    #[arg(short, long, global = true, action = ArgAction::Count, conflicts_with = "quiet")]
+    verbose: u8,
+    /// Print results and errors only
+    #[arg(short, long, global = true)]
+    quiet: bool,
     #[command(subcommand)]
     command: Command,
 }
 
-const EXAMPLES: &str = "\
+/// The commands in the order of the help, which clap cannot group.
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Node", &["run", "status", "peers", "pin"]),
+    ("Files", &["put", "get", "repair"]),
+    (
+        "Records",
+        &[
+            "put-mutable",
+            "get-mutable",
+            "watch",
+            "delete-mutable",
+            "provide",
+            "providers",
+        ],
+    ),
+    ("Connections", &["listen", "connect", "forward"]),
+    ("Network", &["ping", "find-node", "closest", "crawl", "testnet"]),
+    ("Other", &["key", "completions", "help"]),
+];
+
+const AFTER_HELP: &str = "\
 Examples:
   kad-node testnet
   kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node
@@ -66,157 +94,164 @@ Examples:
   kad-node get --bootstrap 192.0.2.7:4000 KEY -o notes.txt
 
 Exit status:
-  0    done or found
-  1    not found, quorum not met, or nobody answered
-  2    wrong usage or input: a bootstrap node that cannot be reached, an unreadable file, a port in use
+  0    success
+  1    not found, too few replicas, or no answer
+  2    wrong usage or input: an unreachable bootstrap node, an unreadable file, a port in use
   129, 130, 143  ended by SIGHUP, SIGINT (Ctrl-C) or SIGTERM
 
 Environment:
   KAD_BOOTSTRAP  bootstrap nodes, separated by commas
-  KAD_NETWORK    the name of the network
-  RUST_LOG       what to log, such as info or kad_node=debug";
+  KAD_DATA       data directory of the node to run or to use; if it is empty, commands look for no running node
+  KAD_NETWORK    name of the network
+  RUST_LOG       log filter, such as info or kad_node=debug";
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Make or show a key file
     #[command(subcommand)]
     Key(key::Command),
-    /// Run a node until it is told to stop
-    Run(run::Args),
-    /// Start a whole network on this machine, store a file, kill a quarter of the nodes, and read the file back
-    Testnet(testnet::Args),
-    /// Store files under their hashes
-    Put(values::PutArgs),
-    /// Fetch what is stored under a hash
-    Get(values::GetArgs),
-    /// Store again what too few nodes hold of a file
-    Repair(repair::RepairArgs),
-    /// Run a node that keeps files of others alive
-    Keep(keep::KeepArgs),
-    /// Show whether a node that runs on this machine is well
+    /// Run a node until a signal stops it
+    #[command(alias = "daemon")]
+    Run(Box<run::Args>),
+    /// Show how a running node does; fails if it is unhealthy
+    #[command(aliases = ["stats", "info", "health"])]
     Status(status::StatusArgs),
-    /// List what a node keeps, and how many copies there are
-    List(holdings::ListArgs),
-    /// Keep a file no longer
-    Forget(holdings::ForgetArgs),
-    /// Write a new version of a record that belongs to a key
+    /// List the peers in the routing table of a running node
+    #[command(alias = "contacts")]
+    Peers(status::PeersArgs),
+    /// Pin files: store a full copy, and renew it in the network
+    #[command(subcommand)]
+    Pin(pin::Command),
+    /// The same as 'pin add'
+    #[command(hide = true)]
+    Keep(Box<pin::AddArgs>),
+    /// The same as 'pin ls'
+    #[command(hide = true)]
+    List(pin::list::ListArgs),
+    /// The same as 'pin rm'
+    #[command(hide = true)]
+    Forget(pin::RemoveArgs),
+    /// Test a network on this machine: store a file, kill a quarter of the nodes, and read the file back
+    Testnet(testnet::Args),
+    /// Store files; prints the key of each
+    #[command(aliases = ["add", "store", "upload"])]
+    Put(put::PutArgs),
+    /// Fetch a file by its key
+    #[command(aliases = ["cat", "fetch", "download"])]
+    Get(get::GetArgs),
+    /// Restore missing replicas of a file
+    Repair(repair::RepairArgs),
+    /// Publish a new version of a signed, mutable record
     PutMutable(mutable::PutArgs),
-    /// Read the newest version of a record that belongs to a key
+    /// Read the latest version of a mutable record
     GetMutable(mutable::GetArgs),
-    /// Tell of each new version of a record that belongs to a key
+    /// Print each new version of a mutable record as it appears
     Watch(watch::WatchArgs),
-    /// Delete a record that belongs to a key
+    /// Delete a mutable record
     DeleteMutable(mutable::DeleteArgs),
-    /// Announce that you have what keys name
+    /// Announce that you can provide the content of a key
+    #[command(alias = "announce")]
     Provide(provide::ProvideArgs),
-    /// List who announced to have what a key names
+    /// List the providers of a key
+    #[command(alias = "find-providers")]
     Providers(provide::ProvidersArgs),
-    /// Find where a node is
+    /// Find the addresses of a node by its id
     FindNode(inspect::FindNodeArgs),
-    /// List the nodes nearest to a key
+    /// List the nodes closest to a key
     Closest(inspect::ClosestArgs),
-    /// Ask a node whether it is there
+    /// Check that a node answers, and measure the round trip
     Ping(inspect::PingArgs),
-    /// Wait for a peer, and pipe standard input and output to it
+    /// Wait for one peer to connect, then exchange standard input and output
     Listen(connect::ListenArgs),
-    /// Connect to a peer by its id, wherever it is, and pipe standard input and output to it
+    /// Connect to a peer by its id, also through NATs, and exchange standard input and output
     Connect(connect::ConnectArgs),
-    /// Make ports of a peer's machine ports of this one
+    /// Forward local TCP ports to a peer, like `ssh -L`
     Forward(forward::ForwardingArgs),
-    /// Walk over the whole network: who is there, how far away, and how many of the contacts in its tables are dead
+    /// Crawl the network and report its size, latency and dead contacts
     Crawl(crawl::Args),
     /// Print a completion script for a shell
     #[command(
         after_help = "Example:\n  kad-node completions bash > /usr/share/bash-completion/completions/kad-node"
     )]
     Completions {
-        /// Which shell
+        /// Name of the shell
         shell: clap_complete::Shell,
     },
 }
 
-/// Parses, runs, tells, and says how to exit.
 pub(crate) fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let matches = command().try_get_matches();
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         Err(error) => return misused(&error),
     };
-    let json = cli.json;
-    let pipes = cli.command.pipes();
-    match cli.command.execute(json) {
-        Ok(answer) => {
-            match pipes {
-                true if json => answer.print_aside(),
-                true => {}
-                false => answer.print(json),
-            }
-            answer.exit_code()
+    reply::set_style(reply::Style {
+        json: cli.json,
+        quiet: cli.quiet,
+        verbose: cli.verbose,
+    });
+    // Their standard output has the data of the peer.
+    let is_pipe = matches!(cli.command, Command::Listen(_) | Command::Connect(_));
+    reply::finish(cli.command.execute(), is_pipe)
+}
+
+/// The command line, with the commands in groups.
+fn command() -> clap::Command {
+    let command = Cli::command();
+    let mut template = "{about}\n\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        let _ = write!(template, "\n{heading}:");
+        for name in names {
+            let about = command.find_subcommand(name).and_then(clap::Command::get_about);
+            let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
+            let _ = write!(template, "\n  {name:<15} {about}");
         }
-        Err(failure) => {
-            match pipes {
-                true => failure.print_aside(json),
-                false => failure.print(json),
-            }
-            failure.exit_code()
-        }
+        template.push('\n');
     }
+    template.push_str("\nOptions:\n{options}\n\n");
+    command.help_template(template + AFTER_HELP)
 }
 
 impl Command {
-    /// Whether standard output is for what a peer sends.
-    fn pipes(&self) -> bool {
-        matches!(self, Self::Listen(_) | Self::Connect(_))
-    }
-
-    fn execute(self, json: bool) -> Result<Answer, Failure> {
+    fn execute(self) -> Result<Answer, Failure> {
+        // Daemons start their own log.
+        let _log = match &self {
+            Self::Run(_) | Self::Keep(_) | Self::Pin(pin::Command::Add(_)) => None,
+            _ => Log::of_client()?,
+        };
         match self {
             Self::Key(command) => key::execute(command),
             Self::Completions { shell } => Ok(completions(shell)),
-            Self::Run(args) => block_on(run::execute(args, json, Vec::new())),
-            Self::Keep(args) => block_on(keep::execute(args, json)),
+            Self::Run(args) => block_on(run::execute(*args, Vec::new())),
             Self::Status(args) => interruptible(status::status(args)),
-            Self::List(args) => interruptible(holdings::list(args, json)),
-            Self::Forget(args) => holdings::forget(&args),
-            Self::Repair(args) => interruptible(repair::repair(args, json)),
-            Self::Testnet(args) => block_on(testnet::execute(args, json)),
-            Self::Put(args) => interruptible(values::put(args, json)),
-            Self::Get(args) => interruptible(values::get(args, json)),
-            Self::PutMutable(args) => interruptible(mutable::put(args, json)),
-            Self::GetMutable(args) => interruptible(mutable::get(args, json)),
-            Self::Watch(args) => interruptible(watch::watch(args, json)),
-            Self::DeleteMutable(args) => interruptible(mutable::delete(args, json)),
-            Self::Provide(args) if args.stay => {
-                let _log = run::log_if_asked()?;
-                block_on(stay::stay(args, json))
-            }
-            Self::Provide(args) => interruptible(provide::provide(args, json)),
-            Self::Providers(args) => interruptible(provide::providers(args, json)),
-            Self::FindNode(args) => interruptible(inspect::find_node(args, json)),
-            Self::Closest(args) => interruptible(inspect::closest(args, json)),
+            Self::Peers(args) => interruptible(status::peers(args)),
+            Self::Pin(pin::Command::Add(args)) | Self::Keep(args) => block_on(pin::add(*args)),
+            Self::Pin(pin::Command::Ls(args)) | Self::List(args) => interruptible(pin::list::list(args)),
+            Self::Pin(pin::Command::Rm(args)) | Self::Forget(args) => interruptible(pin::remove(args)),
+            Self::Testnet(args) => block_on(testnet::execute(args)),
+            Self::Put(args) => interruptible(put::put(args)),
+            Self::Get(args) => interruptible(get::get(args)),
+            Self::Repair(args) => interruptible(repair::repair(args)),
+            Self::PutMutable(args) => interruptible(mutable::put(args)),
+            Self::GetMutable(args) => interruptible(mutable::get(args)),
+            Self::Watch(args) => interruptible(watch::watch(args)),
+            Self::DeleteMutable(args) => interruptible(mutable::delete(args)),
+            Self::Provide(args) if args.stay => block_on(stay::stay(args)),
+            Self::Provide(args) => interruptible(provide::provide(args)),
+            Self::Providers(args) => interruptible(provide::providers(args)),
+            Self::FindNode(args) => interruptible(inspect::find_node(args)),
+            Self::Closest(args) => interruptible(inspect::closest(args)),
             Self::Ping(args) => interruptible(inspect::ping(args)),
-            Self::Listen(args) => {
-                let _log = run::log_if_asked()?;
-                block_on(connect::listen(args, json))
-            }
-            Self::Connect(args) => {
-                let _log = run::log_if_asked()?;
-                block_on(connect::connect(args, json))
-            }
-            Self::Forward(args) => {
-                let _log = run::log_if_asked()?;
-                block_on(forward::forward(args, json))
-            }
-            Self::Crawl(args) => {
-                let _log = run::log_if_asked()?;
-                block_on(crawl::execute(args, json))
-            }
+            Self::Listen(args) => block_on(connect::listen(args)),
+            Self::Connect(args) => block_on(connect::connect(args)),
+            Self::Forward(args) => block_on(forward::forward(args)),
+            Self::Crawl(args) => block_on(crawl::execute(args)),
         }
     }
 }
 
-/// A client command: quiet unless RUST_LOG asks, and dropped in order by SIGINT, SIGTERM and SIGHUP.
+/// Runs a command that SIGINT, SIGTERM and SIGHUP end. Dropping it cleans up.
 fn interruptible(command: impl Future<Output = Result<Answer, Failure>>) -> Result<Answer, Failure> {
-    let _log = run::log_if_asked()?;
     block_on(async {
         let mut stop = Stop::new()?;
         tokio::select! {
@@ -227,18 +262,23 @@ fn interruptible(command: impl Future<Output = Result<Answer, Failure>>) -> Resu
     })
 }
 
-fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+fn block_on(command: impl Future<Output = Result<Answer, Failure>>) -> Result<Answer, Failure> {
+    block_on_boxed(Box::pin(command))
+}
+
+/// Not generic, so that the runtime is compiled once instead of once for each command.
+fn block_on_boxed(command: LocalBoxFuture<'_, Result<Answer, Failure>>) -> Result<Answer, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::usage(format!("the operating system gives no threads: {error}")))?;
+        .map_err(|error| Failure::usage(format!("the operating system refuses to start threads: {error}")))?;
     let done = runtime.block_on(command);
-    // A thread may wait for standard input for ever; the end of the process ends it.
+    // A thread may be blocked on standard input until the process ends.
     runtime.shutdown_background();
     done
 }
 
-/// What clap has to say: help and versions are no errors, and with --json mistakes are told in JSON too.
+/// Prints an error of clap, or the help or version, which are no errors. With --json, errors are JSON too.
 fn misused(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
@@ -247,7 +287,7 @@ fn misused(error: &clap::Error) -> ExitCode {
         let words: Vec<&str> = sentence.split_whitespace().collect();
         reply::line(json!({ "error": words.join(" ") }).to_string());
     }
-    // Nobody is left to be told if this fails.
+    // A failure could be reported nowhere else.
     let _ = error.print();
     ExitCode::from(if error.use_stderr() { reply::USAGE } else { 0 })
 }
@@ -268,7 +308,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        Cli::command().debug_assert();
+        command().debug_assert();
     }
 
     #[test]
@@ -283,6 +323,24 @@ mod tests {
                 let after = leaf.get_after_help().map(ToString::to_string).unwrap_or_default();
                 assert!(after.contains("kad-node "), "{} has no example", leaf.get_name());
             }
+        }
+    }
+
+    #[test]
+    fn the_help_lists_every_command() {
+        let listed: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| names.iter().copied())
+            .collect();
+        for command in Cli::command()
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set())
+        {
+            assert!(
+                listed.contains(&command.get_name()),
+                "{} is missing",
+                command.get_name()
+            );
         }
     }
 }

@@ -1,47 +1,47 @@
-//! A walk over the whole network: who is there, how far away, and what their tables hold.
+//! Crawls of the whole network: its nodes, their latency, and the contents of their routing tables.
 //!
-//! It begins at the contacts of a node and asks everybody that it hears of for their contacts, bucket by bucket
-//! (`interview.rs`), until nobody is left. `walk.rs` decides whom to ask, without sending anything; `tally.rs` counts
-//! what tables hold; `report.rs` says what came of it.
+//! A crawl begins at the contacts of a node, and asks each node that it learns of for its contacts, bucket by bucket
+//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `tally.rs` counts the contents of the
+//! routing tables, and `report.rs` computes the result.
 //!
-//! Every question is a [`Command::Ask`](kad_core::Command::Ask), for which the dial limits of lookups hold. In global
-//! scope few unproven nodes of one host and one site are dialled at a time, so a crawl of many nodes at one host is slow.
-//! Contacts that only one node named are not asked once too many of these were silent: a liar could aim crawlers at a
-//! victim, or hold them up. Nodes that were not asked are counted as [`unknown`](Crawl::unknown).
+//! Each request is a [`Command::Ask`](kad_core::Command::Ask), and subject to the dial limits of lookups. In global
+//! scope, only a few unverified nodes of an address group are dialled at a time, so a crawl of many nodes at one
+//! address is slow. If many contacts that only one node has named do not answer, its other contacts are not asked, as
+//! it may aim crawlers at a victim. Nodes that were not asked are counted as [`unknown`](Crawl::unknown).
 
-mod interview;
+mod crawler;
+pub(crate) mod full_table;
 mod report;
+mod table_dump;
 mod tally;
 #[cfg(test)]
 mod tests;
-mod walk;
 
 use std::time::Instant;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Contact, Key, QueryError};
 
+pub(crate) use self::crawler::Crawler;
 pub use self::report::{BucketCensus, Crawl, GroupSizes, Groups, Latency, MAX_GROUPS};
-pub(crate) use self::walk::Walk;
-use crate::{Node, NodeError, Told};
+use crate::{Node, NodeError, PeerContacts};
 
-/// Nodes that one crawl follows unless told otherwise: more than any public network has, and some 200 MB.
+/// The default of [`CrawlOptions::max_nodes`]: more nodes than any public network has, which take about 200 MB.
 pub const DEFAULT_MAX_NODES: usize = 1_000_000;
 
-/// Questions under way at once unless told otherwise: a quarter of the connections that the QUIC transport keeps.
+/// The default of [`CrawlOptions::parallel`]: a quarter of the connections that the QUIC transport keeps.
 pub const DEFAULT_PARALLEL: usize = 32;
 
-/// The most questions under way at once: half of the queries that a node allows its application.
+/// The most parallel requests: half of the queries that a node allows its application.
 pub const MAX_PARALLEL: usize = 128;
 
-/// How to crawl.
+/// Options of a crawl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CrawlOptions {
-    /// Questions under way at once, 1 to [`MAX_PARALLEL`]; numbers beyond that are taken for the nearest. Default
-    /// [`DEFAULT_PARALLEL`].
+    /// Parallel requests, 1 to [`MAX_PARALLEL`]; other numbers are clamped. Default [`DEFAULT_PARALLEL`].
     pub parallel: usize,
-    /// Nodes that are followed; further ones that are told of are counted in [`Crawl::left_out`] and not asked. Default
+    /// Nodes that are tracked. Further ones are not asked, but counted in [`Crawl::left_out`]. Default
     /// [`DEFAULT_MAX_NODES`].
     pub max_nodes: usize,
 }
@@ -56,49 +56,48 @@ impl Default for CrawlOptions {
 }
 
 impl CrawlOptions {
-    /// The same with another number of questions at once.
+    /// Sets `parallel`.
     #[must_use]
     pub fn parallel(self, parallel: usize) -> Self {
         Self { parallel, ..self }
     }
 
-    /// The same with another bound on the nodes that are followed.
+    /// Sets `max_nodes`.
     #[must_use]
     pub fn max_nodes(self, max_nodes: usize) -> Self {
         Self { max_nodes, ..self }
     }
 }
 
-/// How far a crawl has come.
+/// Progress of a crawl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct CrawlProgress {
-    /// Nodes that were heard of.
+    /// Known nodes.
     pub heard: usize,
-    /// Of these, those of which it is known whether they are there.
+    /// Known nodes that have answered, or are considered dead.
     pub settled: usize,
-    /// Questions that were sent.
+    /// Requests sent.
     pub requests: u64,
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
-    /// Walks over the whole network, from the contacts of this node on.
+    /// Crawls the whole network, beginning with the contacts of this node.
     ///
-    /// It asks each node about log2(members / k) + 2 questions. What it is told is hearsay; the table of this node
-    /// changes only as it does with every answer. A node of whose address nobody answers twice is dead, one that
-    /// refuses is not.
+    /// Each node gets about log2(nodes / k) + 2 requests. The answers are not verified. Nodes that do not answer two
+    /// requests in a row are considered dead; a refusal counts as an answer.
     ///
     /// # Errors
-    /// [`NodeError::Query`] with [`QueryError::NoContacts`] if this node knows nobody, [`NodeError::Stopped`].
+    /// [`NodeError::Query`] with [`QueryError::NoContacts`] if this node has no contacts, [`NodeError::Stopped`].
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the questions under way; nothing is left of the crawl.
+    /// Dropping the future cancels the requests in flight, and discards the result.
     pub async fn crawl(&self, options: CrawlOptions) -> Result<Crawl, NodeError> {
         self.crawl_until(options, std::future::pending(), |_| {}).await
     }
 
-    /// The same, which ends early when `stop` does and then tells what was found until then; `watch` is called after
-    /// each question.
+    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `watch` is called after
+    /// each request.
     ///
     /// # Errors
     /// As for [`crawl`](Self::crawl).
@@ -117,7 +116,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(QueryError::NoContacts.into());
         }
         let contacts = contacts.into_iter().map(|(_, contact)| contact);
-        let mut walk = Walk::new(self.id(), options.max_nodes, contacts);
+        let mut walk = Crawler::new(self.id(), options.max_nodes, contacts);
         let ask = |contact, target| self.ask(contact, target);
         let stopped = tokio::select! {
             biased;
@@ -131,19 +130,20 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
-/// Asks until a walk is at its end, so many at once. Dropped, it leaves the walk with what was told.
+/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `walk` has the
+/// partial result.
 pub(crate) async fn follow<A, Asking>(
-    walk: &mut Walk<A>,
+    walk: &mut Crawler<A>,
     parallel: usize,
     mut ask: impl FnMut(Contact<A>, Key) -> Asking,
     mut watch: impl FnMut(CrawlProgress),
 ) -> Result<(), NodeError>
 where
     A: Clone + PartialEq,
-    Asking: Future<Output = Result<Told<A>, NodeError>>,
+    Asking: Future<Output = Result<PeerContacts<A>, NodeError>>,
 {
     let parallel = parallel.clamp(1, MAX_PARALLEL);
-    let mut ask = |question: walk::Question<A>| {
+    let mut ask = |question: crawler::Question<A>| {
         let asking = ask(question.0.contact.clone(), question.0.target());
         async move { (question, asking.await) }
     };

@@ -1,4 +1,4 @@
-//! What can go wrong with a node, one enum for each operation, in sentences for the person who runs it.
+//! Errors of a node, one enum for each kind of operation. Their messages are sentences for the user.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,14 @@ use kad_store::StoreError;
 
 use crate::Refusal;
 
-/// Why a node could not be started. Nothing is left running.
+/// Why a node could not be started. No task is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SpawnError {
-    /// No socket.
+    /// The socket could not be opened.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// No store.
+    /// The store could not be opened.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The data directory cannot be used.
@@ -23,7 +23,7 @@ pub enum SpawnError {
     Data {
         /// The directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// The records in the data directory cannot be used.
@@ -31,7 +31,7 @@ pub enum SpawnError {
     Records {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// Another process runs with the same data directory.
@@ -48,9 +48,9 @@ pub enum SpawnError {
         "the transport is that of node {transport}, and the key pair that of {keypair}; give both the same key pair"
     )]
     OtherIdentity {
-        /// Whose the transport is.
+        /// The id of the transport.
         transport: NodeId,
-        /// Whose the key pair is.
+        /// The id of the key pair.
         keypair: NodeId,
     },
     /// The transport belongs to another network than the node.
@@ -58,13 +58,13 @@ pub enum SpawnError {
         "the transport belongs to another network; open it with the name and the parameters of the builder"
     )]
     OtherNetwork,
-    /// Parameters that no network can have.
+    /// The parameters of the network are invalid.
     #[error("the parameters of the network make no sense: {0}")]
     Parameters(&'static str),
-    /// A routing table that cannot be.
+    /// The settings of the routing table are invalid.
     #[error("invalid routing table: {0}")]
     Table(String),
-    /// The operating system gave no random bytes or no thread.
+    /// The operating system provides no random bytes or no thread.
     #[error("the operating system refused: {0}")]
     System(std::io::Error),
 }
@@ -73,124 +73,121 @@ pub enum SpawnError {
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {
-    /// The query came to nothing.
+    /// The query failed.
     #[error(transparent)]
     Query(#[from] QueryError),
-    /// What was to be stored is no valid record: too large, badly dated.
+    /// The record is invalid, for instance too large.
     #[error(transparent)]
     Record(#[from] RecordError),
-    /// Too few holders acknowledged. Those that did keep the record until it expires.
+    /// Too few nodes acknowledged the record. Those that did store it until it expires.
     #[error("only {acknowledged} of the {wanted} nodes that were needed acknowledged")]
     QuorumNotMet {
-        /// How many did.
+        /// Number of acknowledgements.
         acknowledged: usize,
-        /// How many were wanted.
+        /// Number of acknowledgements that were needed.
         wanted: usize,
     },
-    /// This node's own store did not take what was to be kept. Others may have it.
+    /// This node could not pin the record. Other nodes may have stored it.
     #[error("this node's own store did not take it: its disk failed, or it has too much to do; try again")]
-    NotKept,
-    /// What was to be kept ends too soon to be renewed in time. Nothing was stored.
+    NotPinned,
+    /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
     #[error("what this node keeps must live for at least {} s to be renewed in time; give a longer ttl", .least.as_secs())]
     TooShort {
         /// The shortest lifetime that can be renewed.
         least: std::time::Duration,
     },
-    /// There is no room for what was to be kept: the node's own records have reached their limits
-    /// (`Limits::max_own_records` and `max_own_bytes`). Others may have it.
+    /// This node could not pin the record, because its own records have reached `Limits::max_own_records` or
+    /// `max_own_bytes`. Other nodes may have stored it.
     #[error(
-        "this node's own store has no room for it; forget something that it keeps, or raise own_records and own_bytes"
+        "this node's own store has no room for it; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
     )]
     NoRoom,
-    /// Somebody else wrote meanwhile: holders have another version than the expected one.
+    /// Another writer was faster: holders have another version than the expected one.
     #[error("the record was changed by somebody else: version {current} is there")]
     Conflict {
         /// The newest version that a holder reported.
         current: u64,
     },
-    /// More holders refused the version because the record is written anew too fast than took it. It is there, at those
-    /// who took it.
+    /// More nodes refused the version than stored it, because the record changes too fast.
     #[error(
         "{refused} nodes refused it and {acknowledged} took it, because the record is written anew too fast; wait some \
          seconds and write it again"
     )]
-    TooOften {
-        /// How many took it.
+    RateLimited {
+        /// Number of acknowledgements.
         acknowledged: usize,
-        /// How many did not.
+        /// Number of refusals.
         refused: usize,
     },
-    /// Too few holders took it, and most of the others have no space for it, or a disk that fails. Those that took it
-    /// keep it until it expires.
+    /// Too few nodes stored the record, as most of the others are full or have a failing disk. Those that did store it
+    /// until it expires.
     #[error("{acknowledged} nodes took it and {refused} could not: {why}")]
     HoldersFailed {
-        /// How many did.
+        /// Number of acknowledgements.
         acknowledged: usize,
-        /// How many could not.
+        /// Number of refusals.
         refused: usize,
-        /// Why not.
+        /// The reason.
         why: &'static str,
     },
-    /// This node does not want the record, or anything under that key: by its deny-list, or by what its application
-    /// says. Nobody was asked.
+    /// The deny-list or the validator of this node refuses the record or its key. No request was sent.
     #[error("this node does not want it: {0}")]
     Denied(#[from] Refusal),
     /// The store could not be read or written.
     #[error("this node's own store failed: {0}")]
     Store(String),
-    /// The node is shutting down or gone.
+    /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,
-    /// The peer could not be asked.
+    /// The request to the peer failed.
     #[error("{0}")]
     Peer(String),
 }
 
-/// Why a node has not joined. A running node goes on trying.
+/// Why a node has not joined. It tries again while it runs.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// There is nobody to ask.
+    /// No other node is known.
     #[error(
         "no bootstrap node is known, and none was heard in this network: give one with --bootstrap HOST:PORT"
     )]
-    NobodyKnown,
-    /// Nobody of those known could be used; one sentence for each.
+    NoBootstrapNodes,
+    /// No known node could be used; one sentence for each.
     #[error("{}", together(.0))]
     Unreachable(Vec<String>),
-    /// The node is shutting down or gone.
+    /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// Places that are named of each reason; further ones are counted.
+/// Addresses that are listed for each reason; further ones are counted.
 const MAX_NAMED: usize = 4;
 
-/// Each reason once, after all places of which it is true: a person reads that nobody answered, and not the same four
-/// times.
+/// Groups addresses with the same reason: `a, b: no answer`.
 fn together(sentences: &[String]) -> String {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for sentence in sentences {
-        let (place, reason) = sentence.split_once(": ").unwrap_or(("", sentence));
+        let (address, reason) = sentence.split_once(": ").unwrap_or(("", sentence));
         let group = groups.iter().position(|(known, _)| *known == reason);
         let group = group.unwrap_or_else(|| {
             groups.push((reason, Vec::new()));
             groups.len() - 1
         });
-        let places = &mut groups[group].1;
-        if !place.is_empty() && !places.contains(&place) {
-            places.push(place);
+        let addresses = &mut groups[group].1;
+        if !address.is_empty() && !addresses.contains(&address) {
+            addresses.push(address);
         }
     }
-    let told = groups.into_iter().map(|(reason, places)| {
-        let named = places[..places.len().min(MAX_NAMED)].join(", ");
-        match places.len().checked_sub(MAX_NAMED) {
+    let grouped = groups.into_iter().map(|(reason, addresses)| {
+        let named = addresses[..addresses.len().min(MAX_NAMED)].join(", ");
+        match addresses.len().checked_sub(MAX_NAMED) {
             _ if named.is_empty() => reason.to_owned(),
             None | Some(0) => format!("{named}: {reason}"),
             Some(more) => format!("{named} and {more} more: {reason}"),
         }
     });
-    told.collect::<Vec<_>>().join("; ")
+    grouped.collect::<Vec<_>>().join("; ")
 }
 
 #[cfg(test)]
@@ -198,23 +195,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_true_of_many_places_is_told_once() {
+    fn addresses_with_the_same_reason_are_grouped() {
         let told = |sentences: &[&str]| {
             JoinError::Unreachable(sentences.iter().map(ToString::to_string).collect()).to_string()
         };
         assert_eq!(
             told(&[
-                "192.0.2.7:4000: nobody answered",
-                "[2001:db8::7]:4000: nobody answered",
+                "192.0.2.7:4000: no answer",
+                "[2001:db8::7]:4000: no answer",
                 "192.0.2.8:4000: another network",
             ]),
-            "192.0.2.7:4000, [2001:db8::7]:4000: nobody answered; 192.0.2.8:4000: another network"
+            "192.0.2.7:4000, [2001:db8::7]:4000: no answer; 192.0.2.8:4000: another network"
         );
         assert_eq!(
             told(&["a: no", "b: no", "c: no", "d: no", "e: no"]),
             "a, b, c, d and 1 more: no"
         );
-        assert_eq!(told(&["a: no", "a: no"]), "a: no", "a place that was given twice");
+        assert_eq!(
+            told(&["a: no", "a: no"]),
+            "a: no",
+            "an address that was given twice"
+        );
         assert_eq!(
             told(&["nothing came of it", "nothing came of it"]),
             "nothing came of it"

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use kad_core::{Key, Keypair};
 use zeroize::Zeroizing;
 
-use crate::file::sync_directory;
-use crate::private;
+use crate::private::{self, sync_directory};
 
 /// Why a key file could not be read or written. Nothing was overwritten.
 #[derive(Debug, thiserror::Error)]
@@ -19,16 +18,16 @@ pub enum KeyFileError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// It is not what we write.
+    /// Its content is not a key.
     #[error("{path} is not a key file (64 hexadecimal digits were expected); it was left as it is", path = .path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
     },
-    /// There is nothing in it.
+    /// It is empty.
     #[error(
         "the key file {path} is empty, as a power failure may leave it; put the key back from a backup, or delete the \
          file to get a new key", path = .path.display()
@@ -37,7 +36,7 @@ pub enum KeyFileError {
         /// The file.
         path: PathBuf,
     },
-    /// It is there already.
+    /// It already exists.
     #[error("{path} exists already; a key is never overwritten", path = .path.display())]
     Exists {
         /// The file.
@@ -48,17 +47,17 @@ pub enum KeyFileError {
     Unwritable {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The error of the operating system.
         source: io::Error,
     },
-    /// The operating system gave no random bytes.
+    /// The operating system provides no random bytes.
     #[error("the operating system gave no random bytes: {0}")]
     Entropy(io::Error),
 }
 
-/// Makes a key from the operating system's entropy.
+/// Generates a key pair from the operating system's entropy.
 ///
-/// With `puzzle_bits`, keys are made until the id has done that much work: 2^bits tries of about 12 µs each.
+/// With `puzzle_bits`, it generates key pairs until the id solves the puzzle: about 2^bits attempts of 12 µs each.
 ///
 /// # Errors
 /// [`KeyFileError::Entropy`].
@@ -74,7 +73,7 @@ pub fn generate(puzzle_bits: u32) -> Result<Keypair, KeyFileError> {
     }
 }
 
-/// What to say of a key file that other users of this machine can read or write, if they can.
+/// A warning for the user, if other users of this machine can read or write the key file.
 #[must_use]
 pub fn exposure(path: &Path) -> Option<String> {
     let path = private::is_exposed(path).then(|| path.display())?;
@@ -84,12 +83,12 @@ pub fn exposure(path: &Path) -> Option<String> {
     ))
 }
 
-/// Reads a key file. The log has a warning if others can read it too.
+/// Reads a key file, and logs a warning if other users can read it.
 ///
 /// # Errors
 /// [`KeyFileError::Unreadable`], [`KeyFileError::Empty`] or [`KeyFileError::Malformed`].
 pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
-    /// 64 digits, and the byte order mark and blanks that an editor may have added.
+    /// 64 digits, and a byte order mark and white space from an editor.
     const MAX_BYTES: u64 = 128;
     let unreadable = |source| KeyFileError::Unreadable {
         path: path.to_owned(),
@@ -119,7 +118,7 @@ pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
     Ok(Keypair::from_secret(&Zeroizing::new(secret.to_bytes())))
 }
 
-/// Writes a new key file with mode 0600, whole or not at all; one that exists is never touched.
+/// Writes a new key file with mode 0600, atomically. An existing file is never changed.
 ///
 /// # Errors
 /// [`KeyFileError::Exists`] or [`KeyFileError::Unwritable`].
@@ -137,21 +136,21 @@ pub fn write_new(path: &Path, keypair: &Keypair) -> Result<(), KeyFileError> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{}.new", std::process::id()));
     let beside = PathBuf::from(beside);
-    // Under its name there is a whole key or none, whenever the power fails.
+    // A power failure must not leave a part of a key under the final name.
     let written = private::write(&beside, text.as_bytes()).and_then(|()| name_new(&beside, path));
     if written.is_err() {
-        // That the removal may fail too changes nothing about the error.
+        // Report the first error, even if the removal fails too.
         let _ = fs::remove_file(&beside);
     }
     written.map_err(failed)
 }
 
-/// Gives a file another name that no file has yet.
+/// Renames a file, but never replaces another one.
 fn name_new(from: &Path, to: &Path) -> io::Result<()> {
     match fs::hard_link(from, to) {
         Ok(()) => fs::remove_file(from)?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
-        // Some file systems have no links.
+        // Some file systems have no hard links.
         Err(_) if to.try_exists()? => return Err(io::ErrorKind::AlreadyExists.into()),
         Err(_) => fs::rename(from, to)?,
     }
@@ -161,7 +160,7 @@ fn name_new(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// The key in this file, which is made if there is none.
+/// Reads the key file, or creates it with a new key pair.
 ///
 /// # Errors
 /// As for [`read`] and [`write_new`].

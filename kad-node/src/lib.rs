@@ -1,8 +1,12 @@
 //! A complete Kademlia node: a library to embed, and the `kad-node` command.
 //!
-//! The decisions are `kad-core`'s, which has no clock, no socket and no disk. This crate has them, and one task that
-//! keeps them together. A [`Node`] is the handle that an application holds; a [`Builder`] makes one, with QUIC and an
-//! embedded database, with another database ([`Builder::store`]) or another transport ([`Builder::spawn_with`]).
+//! [`Node::builder`] configures a node and starts it; a [`Node`] is the handle that an application uses. By default it
+//! uses QUIC, and stores its records in redb, or in memory if it has no data directory. Another database
+//! ([`Builder::store`]) or another transport ([`Builder::spawn_with`]) can replace them.
+//!
+//! Applications depend on this crate alone, which re-exports the types of the others that its functions use. Without
+//! the default features the library has about half of the dependencies: `cli` builds the command, `mdns` finds nodes in
+//! the local network, and `port-mapping` asks the router for a port.
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,16 +19,16 @@
 //! let second = Node::builder().listen(loopback).bootstrap(peer).spawn().await?;
 //! second.joined().await?;
 //!
-//! // A value under its hash: whoever gets it can check it.
+//! // A value is stored under its hash, so readers can verify it.
 //! let stored = second.put("forty-two", PutOptions::default()).await?;
-//! let value = first.get(stored.key).await?.ok_or("nobody has it")?;
+//! let value = first.get(stored.key).await?.ok_or("not found")?;
 //! assert_eq!(value.bytes, "forty-two");
 //!
-//! // A record under a public key: its owner writes new versions, the newest one wins.
+//! // A mutable record is stored under a public key. Its owner writes new versions, and the newest one wins.
 //! let owner = second.keypair();
 //! second.put_mutable(owner, b"status", "busy", MutableOptions::default()).await?;
 //! second.put_mutable(owner, b"status", "idle", MutableOptions::default()).await?;
-//! let newest = first.get_mutable(&owner.public(), b"status").await?.ok_or("nobody has it")?;
+//! let newest = first.get_mutable(&owner.public(), b"status").await?.ok_or("not found")?;
 //! assert_eq!((newest.seq, newest.value.as_ref()), (2, b"idle".as_ref()));
 //!
 //! second.shutdown().await?;
@@ -33,78 +37,82 @@
 //! # }
 //! ```
 //!
-//! # Inside
+//! # Modules
 //! ```text
-//!   Node ──commands──► driver ──► kad_core::Kademlia      one task; bounded turns, local work first
+//!   Node ──commands──► driver ──► kad_core::Kademlia      one task; each turn handles a bounded number of inputs
 //!                        │  ▲
 //!          a task for each  completions
 //!               request  │  │
 //!                        ▼  │
-//!        kad_net::Transport   the store's thread: one flush for all that wait
+//!        kad_net::Transport   the store's thread: one flush for all waiting writes
 //! ```
-//! `builder` puts a node together and ends it in order. `driver` carries out what the state machine wants. `node` is
-//! the handle. `storage` is the thread that writes; reads go past it. `join` finds the way in and back in, `snapshot`
-//! saves contacts so that a restart needs no bootstrap node, [`identity`] reads and writes key files, `peer` names a
-//! node as people do. `policy` asks the application's [`Validator`] and the operator's [`DenyList`] about every record.
-//! `role` follows what the transport finds out about how this node is reached, `card` tells it to those who look for
-//! it. [`mod@file`] makes values of files, and files of values. [`crawl`] walks over the whole network, and
-//! `full_table` does so to know everybody. `docs/architecture.md` tells the whole story, `docs/bounds.md` every limit.
+//! Modules import only those below them:
 //!
-//! # What it refuses to do
-//! - Decide anything about the protocol: whom to ask, how long to wait, what to keep.
-//! - Block: a slow disk or a silent peer delays its own request and no other.
-//! - Grow: every channel and queue is bounded, and a full one has an answer.
-//! - Say "stored" before it is on the disk of the one who says it.
-//! - Encrypt values other than files, or renew what somebody else's key signed.
+//! | module | contents |
+//! |---|---|
+//! | `builder` | assembles and stops a node |
+//! | [`files`], [`crawl`] | files of any size; crawls of the network, and the full routing table |
+//! | `node` | the handle [`Node`] |
+//! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
+//! | `engine` | the driver of the state machine in `kad-core`, and its handle |
+//! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
+//!
+//! `docs/architecture.md` describes the design, and `docs/bounds.md` lists every limit.
+//!
+//! # Guarantees
+//! - The protocol is decided by `kad-core`: which peers to ask, how long to wait, what to store.
+//! - A slow disk or an unresponsive peer delays only the requests that need it.
+//! - Every channel and queue is bounded, and defines what happens when it is full.
+//! - A record is acknowledged only after it has been flushed to disk.
+//! - Only files can be encrypted, and only the holder of a key can renew what it signed.
 #![forbid(unsafe_code)]
 
 mod builder;
-mod card;
+mod clock;
+mod connectivity;
 pub mod crawl;
-mod deny;
-#[cfg(feature = "mdns")]
-mod discovery;
-mod driver;
+mod engine;
 mod error;
-pub mod file;
-mod full_table;
-pub mod holdings;
+pub mod files;
 pub mod identity;
-mod interfaces;
-mod join;
-pub mod kept;
-#[cfg(feature = "port-mapping")]
-mod mapping;
 mod node;
 #[cfg(test)]
 #[path = "../../kad-store/tests/backends/observed.rs"]
 mod observed;
 mod peer;
-mod policy;
 mod private;
-mod role;
-mod snapshot;
 mod storage;
-mod surroundings;
 
 pub use self::builder::{Builder, DEFAULT_NETWORK};
+pub use self::connectivity::local_network::Mdns;
+pub use self::connectivity::role::{Role, RoleChoice};
+pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{Crawl, CrawlOptions};
-pub use self::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
+pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
-pub use self::full_table::{FullTable, TableMode};
-pub use self::join::JoinState;
-pub use kad_net::quic::{Connection, Listener, PathKind, PathReport, Protocol, Stream};
-
 pub use self::node::{
-    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, ManyReport, Mutable, MutableOptions, Node,
-    NodeStats, OneOfMany, Pong, Provider, PutOptions, ShutdownReport, Stored, Told, Value, Watch,
-    WatchOptions, Whereabouts,
+    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, ManyReport, Mutable,
+    MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, PutOptions, ShutdownReport,
+    Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
-pub use self::policy::{Refusal, Validator};
-pub use self::role::{Role, RoleChoice};
 pub use self::storage::StorageStats;
-pub use self::surroundings::Mdns;
+pub use self::storage::deny::{DenyFileError, DenyList, DenyListError, MAX_DENIED};
+pub use self::storage::policy::{Refusal, Validator};
+
+// Types of the other crates in signatures of this one.
+pub use kad_core::{
+    Config, Contact, Event, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError,
+    QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats, UnixTime,
+};
+pub use kad_net::peer_record::PeerRecord;
+pub use kad_net::quic::{
+    BindError, Connection, ConnectionError, ListenError, Listener, NetworkSecret, PathKind, PathReport,
+    Protocol, QuicAddress, QuicLimits, Stream,
+};
+pub use kad_net::wire::Scope;
+pub use kad_net::{Transport, TransportStats, WireAddress};
+pub use kad_store::{Backend, Limits, StoreError};
 
 /// The code of the README and of the guide for embedding, compiled and run.
 #[cfg(doctest)]

@@ -1,4 +1,4 @@
-//! The `kad-node` command: a node to run, and clients for everything that a node can be asked.
+//! The `kad-node` command: runs a node, and uses the network as a client.
 
 mod cli;
 

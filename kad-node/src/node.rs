@@ -1,12 +1,11 @@
 //! The [`Node`] handle, through which an application uses a running node.
 
 mod answers;
-mod asker;
 mod connect;
-mod keeping;
 mod locate;
 mod many;
 mod mutable;
+mod pinning;
 mod reach;
 mod records;
 mod seen;
@@ -19,6 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Outcome, Rejection, Rules, Stats};
+use kad_net::nat::reachability::Role;
+use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
 use kad_net::{BoxFuture, TransportStats};
@@ -26,22 +27,24 @@ use kad_store::Reader;
 use tokio::sync::watch::Receiver;
 use tokio::sync::{broadcast, oneshot};
 
-pub use self::answers::{Closest, Mutable, Pong, Provider, Stored, Told, Value};
-pub(crate) use self::asker::{Asker, Start, WeakAsker};
+pub use self::answers::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::connect::Applications;
 pub use self::connect::{ConnectError, Destination};
-pub use self::locate::Whereabouts;
-pub use self::many::{ManyReport, OneOfMany};
+pub use self::locate::NodeAddresses;
+pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
-pub use self::records::PutOptions;
+pub use self::records::{PutOptions, topic_key};
 pub(crate) use self::seen::Seen;
 pub use self::watch::{Change, Watch, WatchOptions};
-use crate::card::Farewell;
-use crate::driver::Order;
-use crate::join::JoinState;
-use crate::policy::Policy;
+use crate::connectivity::role::Reachability;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::DriverHandle;
+use crate::engine::membership::JoinState;
+use crate::error::{JoinError, NodeError};
+use crate::peer::Peer;
+use crate::storage::deny::DenyList;
+use crate::storage::policy::Policy;
 use crate::storage::{self, Storage, StorageStats};
-use crate::{Builder, DenyList, JoinError, NodeError, Peer, Role};
 
 /// A handle to a running node. Clones share the node, which stops with [`shutdown`](Self::shutdown) or when the last
 /// clone is dropped.
@@ -50,7 +53,7 @@ use crate::{Builder, DenyList, JoinError, NodeError, Peer, Role};
 /// All methods are cancel-safe: dropping the future cancels the query and its requests in flight. A cancelled put may
 /// have stored some replicas.
 pub struct Node<A = QuicAddress> {
-    inner: Arc<Inner<A>>,
+    pub(crate) inner: Arc<Inner<A>>,
 }
 
 impl<A> Clone for Node<A> {
@@ -62,7 +65,7 @@ impl<A> Clone for Node<A> {
 }
 
 pub(crate) struct Inner<A> {
-    pub(crate) asker: Asker<A>,
+    pub(crate) engine: DriverHandle<A>,
     pub(crate) keypair: Keypair,
     pub(crate) network: NetworkId,
     pub(crate) rules: Rules,
@@ -72,8 +75,11 @@ pub(crate) struct Inner<A> {
     pub(crate) k: usize,
     pub(crate) quorum: usize,
     pub(crate) role: Receiver<Role>,
-    /// Withdraws the node's peer record, if it publishes one.
-    pub(crate) farewell: Option<Farewell>,
+    /// `None` if the transport does not detect how the node can be reached.
+    pub(crate) presence: Option<Receiver<Reachability<A>>>,
+    /// Whether the peer record was published. Set, as the next, if the node publishes one.
+    pub(crate) published: Option<Receiver<bool>>,
+    pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
     pub(crate) seen: Mutex<Seen>,
     pub(crate) stores: bool,
@@ -86,9 +92,12 @@ pub(crate) struct Inner<A> {
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
     pub(crate) repair_bytes: Arc<AtomicU64>,
-    pub(crate) doors: Doors<A>,
+    pub(crate) transport: TransportAccess<A>,
     pub(crate) running: Mutex<Option<Running>>,
 }
+
+/// Withdraws the peer record of this node, within a second.
+pub(crate) type WithdrawRecord = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Shuts the node down in order. The first caller takes it.
 pub(crate) type Running = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport> + Send>;
@@ -102,7 +111,7 @@ pub(crate) type Offer<A> =
     Box<dyn Fn(Contact<A>) -> BoxFuture<'static, Result<Option<Rejection>, String>> + Send + Sync>;
 
 /// Functions of the transport, whose type the handle does not name.
-pub(crate) struct Doors<A> {
+pub(crate) struct TransportAccess<A> {
     pub(crate) identify: Identify<A>,
     pub(crate) offer: Offer<A>,
     pub(crate) stats: Box<dyn Fn() -> TransportStats + Send + Sync>,
@@ -135,14 +144,6 @@ pub struct NodeStats {
     pub repair_bytes: u64,
 }
 
-impl Node {
-    /// A builder with the defaults: a memory store, any free port on all IPv4 interfaces, the network "nautilus".
-    #[must_use]
-    pub fn builder() -> Builder {
-        Builder::default()
-    }
-}
-
 impl<A: kad_net::WireAddress> Node<A> {
     pub(crate) fn new(inner: Inner<A>) -> Self {
         Self {
@@ -173,6 +174,14 @@ impl<A: kad_net::WireAddress> Node<A> {
     #[must_use]
     pub fn role(&self) -> Receiver<Role> {
         self.inner.role.clone()
+    }
+
+    /// The addresses at which peers reach this node, its relays and the class of its NAT, as detected so far. `None`
+    /// with a transport that does not detect them.
+    #[must_use]
+    pub fn reachability(&self) -> Option<PeerRecord<A>> {
+        let presence = self.inner.presence.as_ref()?;
+        Some(presence.borrow().peer_record.clone())
     }
 
     /// Whether the node stores records for others now.
@@ -241,16 +250,25 @@ impl<A: kad_net::WireAddress> Node<A> {
             .map_err(|_| JoinError::Stopped)?;
         match &*decided {
             JoinState::Joined => Ok(()),
-            JoinState::Alone => Err(JoinError::NobodyKnown),
+            JoinState::Alone => Err(JoinError::NoBootstrapNodes),
             JoinState::Failed(error) => Err(error.clone()),
             JoinState::Joining => Err(JoinError::Stopped),
+        }
+    }
+
+    /// Waits until this node's peer record was published for the first time: from then on, peers find a client by its
+    /// id. Use a timeout, as a server that is in the routing tables of others may publish none. Returns at once with
+    /// [`Builder::peer_record`](crate::Builder::peer_record) off.
+    pub async fn published(&self) {
+        if let Some(published) = &self.inner.published {
+            let _ = published.clone().wait_for(|published| *published).await;
         }
     }
 
     /// Waits until the node has stopped: by [`shutdown`](Self::shutdown), or after an internal failure, which the log
     /// explains. A long-running program should then start another node, or exit.
     pub async fn ended(&self) {
-        self.inner.asker.ended().await;
+        self.inner.engine.ended().await;
     }
 
     /// The reason why the store accepts no records now, for instance a full disk; `None` while it works.
@@ -266,7 +284,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Peer`] if a peer cannot be used, [`NodeError::Query`] if no peer answers.
     pub async fn bootstrap(&self, peers: &[Peer]) -> Result<usize, NodeError> {
         let found = futures::future::try_join_all(peers.iter().map(|peer| self.identify(peer))).await?;
-        self.inner.asker.bootstrap(found).await
+        self.inner.engine.bootstrap(found).await
     }
 
     /// Finds the contact at an address.
@@ -275,7 +293,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Peer`] if no node answers there, or if it has another id than `peer` names, or belongs to another
     /// network.
     pub async fn identify(&self, peer: &Peer) -> Result<Contact<A>, NodeError> {
-        (self.inner.doors.identify)(peer.clone())
+        (self.inner.transport.identify)(peer.clone())
             .await
             .map_err(NodeError::Peer)
     }
@@ -285,7 +303,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
-        match self.inner.asker.ask(Command::FindNode { target }).await? {
+        match self.inner.engine.ask(Command::FindNode { target }).await? {
             (Outcome::Closest(contacts), effort) => Ok(Closest { contacts, effort }),
             _ => Err(NodeError::Stopped),
         }
@@ -296,7 +314,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if it does not answer.
     pub async fn ping(&self, contact: Contact<A>) -> Result<Pong<A>, NodeError> {
-        match self.inner.asker.ask(Command::Ping { contact }).await?.0 {
+        match self.inner.engine.ask(Command::Ping { contact }).await?.0 {
             Outcome::Pong { unix, observed, took } => Ok(Pong { unix, observed, took }),
             _ => Err(NodeError::Stopped),
         }
@@ -308,7 +326,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Peer`] if it does not answer.
     pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
-        (self.inner.doors.offer)(contact).await.map_err(NodeError::Peer)
+        (self.inner.transport.offer)(contact)
+            .await
+            .map_err(NodeError::Peer)
     }
 
     /// Asks one node for the contacts that it knows nearest to `target`. The answer is not verified and may name dead
@@ -317,8 +337,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
     /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group kept this node from asking.
-    pub async fn ask(&self, contact: Contact<A>, target: Key) -> Result<Told<A>, NodeError> {
-        Told::of(self.inner.asker.ask(Command::Ask { contact, target }).await?.0)
+    pub async fn ask(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
+        PeerContacts::of(self.inner.engine.ask(Command::Ask { contact, target }).await?.0)
     }
 
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest ones, and gets their
@@ -354,7 +374,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let core = self.look(kad_core::Kademlia::stats).await?;
         Ok(NodeStats {
             core,
-            transport: (self.inner.doors.stats)(),
+            transport: (self.inner.transport.stats)(),
             storage: self.inner.storage.stats(),
             repair_bytes: self.inner.repair_bytes.load(Ordering::Relaxed),
         })
@@ -369,9 +389,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are running.
     pub async fn hand_over(&self, within: Duration) -> Result<Option<u64>, NodeError> {
-        match tokio::time::timeout(within, self.inner.asker.ask(Command::HandOver)).await {
+        match tokio::time::timeout(within, self.inner.engine.ask(Command::HandOff)).await {
             Ok(outcome) => match outcome?.0 {
-                Outcome::HandedOver { records } => Ok(Some(records)),
+                Outcome::HandedOff { records } => Ok(Some(records)),
                 _ => Err(NodeError::Stopped),
             },
             Err(_) => Ok(None),
@@ -384,12 +404,12 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`] if it was called before.
     pub async fn shutdown(&self) -> Result<ShutdownReport, NodeError> {
-        if let Some(farewell) = &self.inner.farewell {
-            farewell.withdraw().await;
+        if let Some(withdraw) = &self.inner.withdraw_record {
+            withdraw().await;
         }
         // A shutdown that is cancelled before the driver gets the order can be repeated. A driver that has already
         // stopped is no error.
-        let _ = self.inner.asker.order(Order::Shutdown).await;
+        let _ = self.inner.engine.order(DriverCommand::Shutdown).await;
         let running = self
             .inner
             .running
@@ -404,28 +424,28 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// transport cannot do that. For tests.
     #[must_use]
     pub fn silence(&self) -> bool {
-        let silence = self.inner.doors.silence.as_ref();
+        let silence = self.inner.transport.silence.as_ref();
         silence.inspect(|silence| silence()).is_some()
     }
 
     /// For tasks that a test runs besides those of the node.
     #[cfg(test)]
-    pub(crate) fn for_tasks(&self) -> (WeakAsker<A>, Receiver<JoinState>) {
-        (self.inner.asker.downgrade(), self.inner.join.clone())
+    pub(crate) fn for_tasks(&self) -> (crate::engine::handle::WeakDriverHandle<A>, Receiver<JoinState>) {
+        (self.inner.engine.downgrade(), self.inner.join.clone())
     }
 
     fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&kad_core::Kademlia<A>) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, NodeError>> + Send {
-        let asker = self.inner.asker.clone();
+        let engine = self.inner.engine.clone();
         async move {
             let (answer, seen) = oneshot::channel();
             let look = move |machine: &kad_core::Kademlia<A>| {
                 // The caller may have dropped the future.
                 let _ = answer.send(look(machine));
             };
-            asker.order(Order::Look(Box::new(look))).await?;
+            engine.order(DriverCommand::Look(Box::new(look))).await?;
             seen.await.map_err(|_| NodeError::Stopped)
         }
     }

@@ -5,13 +5,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::time::Duration;
 
-use kad_core::NodeId;
+use kad_core::{Contact, NodeId};
+use kad_net::{Transport, WireAddress as _};
 
 /// Addresses of one host name that are tried.
 const MAX_ADDRESSES: usize = 8;
 
 /// Timeout of name resolution: two tries of common resolvers.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for the handshake with a bootstrap node.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Returns the addresses that mDNS has found for a node; none if it is unknown.
+pub(crate) type NeighbourAddresses = Box<dyn Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync>;
 
 /// A bootstrap node, by host name or address. If the id is given, another node at this address is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,6 +119,44 @@ impl fmt::Display for Peer {
             true => write!(f, "[{}]:{}", self.host, self.port),
             false => write!(f, "{}:{}", self.host, self.port),
         }
+    }
+}
+
+/// Finds the contact at an address given by the user.
+pub(crate) async fn identify<T: Transport>(
+    transport: &T,
+    peer: &Peer,
+    own: NodeId,
+) -> Result<Contact<T::Address>, String> {
+    let sockets = peer.resolve().await?;
+    let address =
+        T::Address::from_sockets(&sockets).ok_or_else(|| format!("{peer} has no usable address"))?;
+    let contact = identify_at(transport, &address).await;
+    // The id does not explain the error, and fills a line.
+    let address_only = Peer {
+        id: None,
+        ..peer.clone()
+    };
+    let contact = contact.map_err(|why| format!("{address_only}: {why}"))?;
+    match peer.id {
+        Some(id) if id != contact.id => Err(format!(
+            "{address_only}: another node answers there, with the id {}",
+            contact.id
+        )),
+        _ if contact.id == own => Err(format!("{peer} is this node itself")),
+        _ => Ok(contact),
+    }
+}
+
+/// Finds the contact at an address, with a handshake.
+pub(crate) async fn identify_at<T: Transport>(
+    transport: &T,
+    address: &T::Address,
+) -> Result<Contact<T::Address>, String> {
+    match tokio::time::timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
+        Ok(Ok(contact)) => Ok(contact),
+        Ok(Err(error)) => Err(error.to_string()),
+        Err(_) => Err(format!("no answer in {} seconds", IDENTIFY_TIMEOUT.as_secs())),
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-/// Opens a file with mode 0600, also one that was there with another.
+/// Opens a file and sets its mode to 0600.
 pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
@@ -20,7 +20,15 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Takes a file that is there from all others.
+/// Replaces a file with the JSON of a value, atomically and durably. The file gets mode 0600.
+pub(crate) fn replace_json(path: &Path, value: &impl serde::Serialize) -> io::Result<()> {
+    let new = path.with_extension("new");
+    write(&new, (serde_json::to_string_pretty(value)? + "\n").as_bytes())?;
+    fs::rename(new, path)?;
+    sync_directory(&path.with_file_name("."))
+}
+
+/// Sets the mode of an existing file to 0600.
 #[cfg(unix)]
 pub(crate) fn restrict(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt as _;
@@ -32,6 +40,17 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
 
 #[cfg(not(unix))]
 pub(crate) fn restrict(_: &Path) -> io::Result<()> {
+    Ok(())
+}
+
+/// Flushes a directory, which makes renames in it durable.
+#[cfg(unix)]
+pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+#[cfg(not(unix))]
+pub(crate) fn sync_directory(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
@@ -47,8 +66,8 @@ pub(crate) fn is_exposed(_: &Path) -> bool {
     false
 }
 
-/// Makes a directory with mode 0700, and those above it as usual. One that is there stays as it is: it may be shared on
-/// purpose.
+/// Creates a directory with mode 0700, and its parents with the default mode. An existing directory keeps its mode, as
+/// it may be shared on purpose.
 pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         fs::create_dir_all(parent)?;

@@ -3,7 +3,10 @@
 //! An acknowledged record is durable, and a flush takes as long for one record as for a hundred, so the records of a
 //! batch share one (group commit). Reads do not pass through this thread; they see the state of the last flush.
 
+pub(crate) mod data_directory;
+pub(crate) mod deny;
 mod health;
+pub(crate) mod policy;
 mod purge;
 mod writer;
 
@@ -14,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use kad_core::{NodeId, Slot, Source, StoreEntry, StoreReply, UnixTime};
-use kad_store::{Store, StoreError, Tally, Usage};
+use kad_store::{EvictionStats, Store, StoreError, Usage};
 use tokio::sync::Notify;
 
 use self::health::Health;
 pub(crate) use self::purge::purge;
 use self::writer::Writer;
-use crate::policy::Policy;
+use crate::storage::policy::Policy;
 
 /// Writes that can wait for the store's thread. Further ones are answered with [`StoreReply::Failed`], which peers see
 /// as a refusal. The queue takes 64 MiB with records of the largest size, 1 MiB with ordinary ones.
@@ -98,7 +101,7 @@ struct Counters {
     flush_micros: AtomicU64,
     failures: AtomicU64,
     discarded: AtomicU64,
-    tally: Mutex<Tally>,
+    evictions: Mutex<EvictionStats>,
     health: Health,
 }
 
@@ -108,8 +111,8 @@ impl Counters {
         self.bytes.store(usage.bytes, Ordering::Relaxed);
     }
 
-    fn tally(&self) -> Tally {
-        *self.tally.lock().unwrap_or_else(PoisonError::into_inner)
+    fn evictions(&self) -> EvictionStats {
+        *self.evictions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -229,7 +232,7 @@ impl Storage {
 
     pub(crate) fn stats(&self) -> StorageStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let tally = self.counters.tally();
+        let evictions = self.counters.evictions();
         StorageStats {
             records: read(&self.counters.records),
             bytes: read(&self.counters.bytes),
@@ -239,12 +242,12 @@ impl Storage {
             failures: read(&self.counters.failures),
             is_failing: self.error().is_some(),
             discarded: read(&self.counters.discarded),
-            evicted: tally.evicted,
-            displaced: tally.displaced,
-            full_store: tally.full_store,
-            full_source: tally.full_source,
-            full_key: tally.full_key,
-            full_own: tally.full_own,
+            evicted: evictions.evicted,
+            displaced: evictions.displaced,
+            full_store: evictions.full_store,
+            full_source: evictions.full_source,
+            full_key: evictions.full_key,
+            full_own: evictions.full_own,
         }
     }
 

@@ -6,7 +6,7 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use kad_core::{Duration, NetworkId, Parameters, Record, Rules, Source, UnixTime};
+use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Scan, Store};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -25,16 +25,7 @@ fn record(number: u64) -> Record {
 fn filled(mut store: Store) -> Store {
     for number in 0..HELD {
         let due = NOW + Duration::from_secs(if number % 100 == 0 { 0 } else { 100 });
-        store
-            .put(Put {
-                record: &record(number),
-                expected: None,
-                due,
-                own: false,
-                source: Source::UNKNOWN,
-                sender: None,
-            })
-            .unwrap();
+        store.put(Put::new(&record(number), due)).unwrap();
         if number % 1000 == 999 {
             store.flush().unwrap();
         }
@@ -56,14 +47,7 @@ fn measure(criterion: &mut Criterion, name: &str, mut store: Store) {
             let put = |records: Vec<Record>| {
                 for record in &records {
                     store
-                        .put(Put {
-                            record,
-                            expected: None,
-                            due: NOW + Duration::from_secs(100),
-                            own: false,
-                            source: Source::UNKNOWN,
-                            sender: None,
-                        })
+                        .put(Put::new(record, NOW + Duration::from_secs(100)))
                         .unwrap();
                 }
                 store.flush().unwrap();

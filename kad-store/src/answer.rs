@@ -1,28 +1,113 @@
-//! What a store answers to the questions of the core: the rules between a [`Reader`] and a [`StoreReply`], for
-//! every driver.
+//! Answers the operations of the core ([`StoreOp`]), for any driver: [`execute`] carries out all of them.
 //!
-//! What is read is proven again, because disks lie. Damage is left out of the answer and told to `damaged`, the end of
-//! a life is left out in silence. What is [`Damage::Unreadable`] should be
-//! [discarded](crate::Store::discard), or the node never fetches it again.
+//! Each record is verified again, because disks fail. Answers leave out expired and damaged records; the callback
+//! `damaged` receives the latter. [Discard](crate::Store::discard) the [unreadable](Damage::Unreadable) ones, so that
+//! the node fetches them from others.
 
 use std::collections::BTreeSet;
 
 use kad_core::summary::{LISTED, MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
 use kad_core::{
-    Difference, Due, DueRecord, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS, NodeId,
-    Prefix, Record, RecordError, Rules, Segment, Slot, StoreReply, UnixTime, Want,
+    Difference, Due, DueRecord, Duration, FindValue, Fingerprint, Found, Kind, MAX_RECORD_BYTES, MAX_RECORDS,
+    NodeId, Prefix, Record, RecordError, Rules, Segment, Slot, StoreEntry, StoreOp, StoreReply, UnixTime,
+    Verdict, Want,
 };
 
-use crate::{Page, Reader, Scan, StoreError, StoredRecord};
+use crate::{Page, Put, Reader, Scan, Store, StoreError, StoredRecord};
 
-/// Pages looked through for due records in one go, so that a store full of damage cannot keep a task busy for long.
+/// The most pages that are read for one answer with due records, in case that most records of the store are damaged.
 const MAX_DUE_PAGES: usize = 1024;
 
-/// Answers [`StoreOp::Get`](kad_core::StoreOp::Get): what is held under a key, verified as it is read; for providers a
-/// page of at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`], which goes round from the greatest id to the smallest.
+/// Carries out any operation of the core, on the calling thread. Writes are durable when it returns, and unreadable
+/// records are discarded. Own signed records are not renewed, as that takes their key.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the backend. Pass [`StoreReply::Failed`] to the core then.
+pub fn execute(
+    store: &mut Store,
+    op: StoreOp,
+    rules: &Rules,
+    now: UnixTime,
+) -> Result<StoreReply, StoreError> {
+    let reply = match op {
+        StoreOp::Put {
+            entries,
+            due,
+            own,
+            source,
+            sender,
+        } => {
+            let put = |StoreEntry { record, expected }| match &record {
+                Ok(record) => {
+                    let own = own.then(|| Duration::from_secs(record.expiry().secs_since(now)));
+                    store
+                        .put(Put {
+                            record,
+                            expected,
+                            due,
+                            own,
+                            source,
+                            sender,
+                        })
+                        .unwrap_or(Verdict::Failed)
+                }
+                Err(error) => Verdict::Refused(*error),
+            };
+            StoreReply::Put(entries.into_iter().map(put).collect())
+        }
+        StoreOp::Expire { now, limit } => StoreReply::Expired {
+            more: store.expire(now, limit)? == limit,
+        },
+        op => {
+            let mut unreadable = Vec::new();
+            let damaged =
+                |slot: &Slot, damage| unreadable.extend((damage == Damage::Unreadable).then_some(*slot));
+            let reply = read(&store.reader(), &op, rules, now, damaged)?;
+            if unreadable.is_empty() {
+                return Ok(reply);
+            }
+            for slot in &unreadable {
+                store.discard(slot)?;
+            }
+            reply
+        }
+    };
+    store.flush()?;
+    Ok(reply)
+}
+
+/// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`] and
+/// [`StoreOp::Expire`] is [`StoreReply::Failed`].
+///
+/// # Errors
+/// Errors of the reader.
+pub fn read(
+    reader: &Reader,
+    op: &StoreOp,
+    rules: &Rules,
+    now: UnixTime,
+    damaged: impl FnMut(&Slot, Damage),
+) -> Result<StoreReply, StoreError> {
+    match op {
+        StoreOp::Get { query } => found(reader, rules, query, now, damaged),
+        StoreOp::Due(asked) => due(reader, rules, asked, now, damaged),
+        StoreOp::Summarize { segments } => summaries(reader, segments),
+        StoreOp::Compare { parts } => compared(reader, parts),
+        StoreOp::Missing { segment, marks } => missing(reader, *segment, marks),
+        StoreOp::Fetch {
+            segment,
+            marks,
+            listed,
+        } => fetched(reader, rules, (*segment, marks, *listed), now, damaged),
+        StoreOp::Put { .. } | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
+    }
+}
+
+/// Answers [`StoreOp::Get`] with the record under a key. For providers, it is a page of at most
+/// [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`], which continues with the smallest id after the greatest one.
+///
+/// # Errors
+/// Errors of the reader.
 pub fn found(
     reader: &Reader,
     rules: &Rules,
@@ -35,7 +120,7 @@ pub fn found(
     if ask.kind == Kind::Provider {
         let (page, more) = providers(reader, ask)?;
         report(&page.damaged, &mut damaged);
-        let (mut bytes, mut looked_at) = (0, Vec::new());
+        let (mut bytes, mut read) = (0, Vec::new());
         let mut is_cut = false;
         for stored in page.records {
             bytes += stored.raw.as_bytes().len();
@@ -43,13 +128,13 @@ pub fn found(
             if is_cut {
                 break;
             }
-            looked_at.push(stored.slot);
+            read.push(stored.slot);
             found.extend(verified(stored, rules, now, &mut damaged));
         }
-        // What has ended or is damaged is not told of, but the next page begins behind it.
-        looked_at.extend(page.damaged.into_iter().filter(|_| !is_cut));
-        let turns = looked_at.into_iter().map(|slot| slot.provider);
-        let last = turns.max_by_key(|provider| ask.turn_of(*provider));
+        // The next page begins after all records read, including expired and damaged ones.
+        read.extend(page.damaged.into_iter().filter(|_| !is_cut));
+        let providers = read.into_iter().map(|slot| slot.provider);
+        let last = providers.max_by_key(|provider| ask.page_position(*provider));
         next = last.filter(|_| more || is_cut);
     } else {
         let slot = Slot {
@@ -67,7 +152,7 @@ pub fn found(
         let record = stored.and_then(|stored| verified(stored, rules, now, &mut damaged));
         found.extend(record.filter(|record| record.seq() >= ask.min_seq));
     }
-    let form = |record: Record| match ask.want {
+    let answer = |record: Record| match ask.want {
         Want::Record => Found::Record(record),
         Want::Digest => Found::Digest {
             seq: record.seq(),
@@ -75,25 +160,24 @@ pub fn found(
         },
     };
     Ok(StoreReply::Found {
-        found: found.into_iter().map(form).collect(),
+        found: found.into_iter().map(answer).collect(),
         next,
     })
 }
 
-/// The providers of a key from a point on and round to it again, at most a page of them, and whether there are more.
+/// A page of the providers of a key after `ask.after`, continued from the smallest id, and whether there are more.
 fn providers(reader: &Reader, ask: &FindValue) -> Result<(Page, bool), StoreError> {
-    let behind = Scan::slots_of(ask.key, ask.kind, ask.after, MAX_RECORDS);
-    let mut page = reader.scan(&behind)?;
-    let looked_at = page.records.len() + page.damaged.len();
+    let mut page = reader.scan(&Scan::slots_of(ask.key, ask.kind, ask.after, MAX_RECORDS))?;
+    let read = page.records.len() + page.damaged.len();
     let Some(after) = ask.after.filter(|_| page.next.is_none()) else {
         let more = page.next.is_some();
         return Ok((page, more));
     };
-    // A page that is full already still has to know whether there are more.
-    let mut before = Scan::slots_of(ask.key, ask.kind, None, (MAX_RECORDS - looked_at).max(1));
+    // Scan at least one record, to know whether there are more.
+    let mut before = Scan::slots_of(ask.key, ask.kind, None, (MAX_RECORDS - read).max(1));
     before.last.provider = after;
     let rest = reader.scan(&before)?;
-    if looked_at == MAX_RECORDS {
+    if read == MAX_RECORDS {
         let more = !rest.records.is_empty() || rest.next.is_some();
         return Ok((page, more));
     }
@@ -102,10 +186,11 @@ fn providers(reader: &Reader, ask: &FindValue) -> Result<(Page, bool), StoreErro
     Ok((page, rest.next.is_some()))
 }
 
-/// Answers [`StoreOp::Due`](kad_core::StoreOp::Due): records whose time has come, as long as they live at `now`.
+/// Answers [`StoreOp::Due`] with due records that have not expired at `now`. Own immutable
+/// values are renewed with the lifetime that they were published with. The driver renews signed records.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the reader.
 pub fn due(
     reader: &Reader,
     rules: &Rules,
@@ -113,7 +198,7 @@ pub fn due(
     now: UnixTime,
     mut damaged: impl FnMut(&Slot, Damage),
 ) -> Result<StoreReply, StoreError> {
-    // Records that no longer verify stay due until they expire; they must not stand in the way of the others.
+    // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide others.
     let (first, last) = (asked.within.first(), asked.within.last());
     let mut scan = Scan::keys(first, last, asked.limit)
         .due_by(asked.by)
@@ -123,10 +208,19 @@ pub fn due(
     for _ in 0..MAX_DUE_PAGES {
         let page = reader.scan(&scan)?;
         report(&page.damaged, &mut damaged);
-        let wanted = page.records.into_iter().filter(|stored| stored.own || !asked.own);
+        let wanted = page
+            .records
+            .into_iter()
+            .filter(|stored| stored.own.is_some() || !asked.own);
         due.extend(wanted.filter_map(|stored| {
             let (due, own) = (stored.due, stored.own);
-            verified(stored, rules, now, &mut damaged).map(|record| DueRecord { record, due, own })
+            let record = verified(stored, rules, now, &mut damaged)?;
+            let renewed = now + own.unwrap_or_default().min(rules.max_lifetime);
+            Some(DueRecord {
+                record: record.renewed(record.expiry().max(renewed)),
+                due,
+                own: own.is_some(),
+            })
         }));
         match page.next {
             Some(next) if due.len() < asked.limit => scan = scan.after(next),
@@ -137,21 +231,21 @@ pub fn due(
     Ok(StoreReply::Due(due))
 }
 
-/// Answers [`StoreOp::Summarize`](kad_core::StoreOp::Summarize): what is held in each part.
+/// Answers [`StoreOp::Summarize`] with the fingerprint of each segment.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the reader.
 pub fn summaries(reader: &Reader, segments: &[Segment]) -> Result<StoreReply, StoreError> {
     let segments = segments.iter().take(MAX_COMPARED);
     let summaries: Result<_, _> = segments.map(|&segment| reader.fingerprint(segment)).collect();
     summaries.map(StoreReply::Summaries)
 }
 
-/// Answers [`StoreOp::Compare`](kad_core::StoreOp::Compare): where what is held differs, the marks of what is there, as
-/// long as they fit into an answer, or how much is in each sixteenth.
+/// Answers [`StoreOp::Compare`]. For each segment whose fingerprint differs, the answer has
+/// the marks of its records, or the fingerprints of its sixteen parts if the marks do not fit.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the reader.
 pub fn compared(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreReply, StoreError> {
     let mut room = MAX_MARKS;
     let mut differences = Vec::with_capacity(parts.len().min(MAX_COMPARED));
@@ -182,10 +276,10 @@ pub fn compared(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<Sto
     Ok(StoreReply::Compared(differences))
 }
 
-/// Answers [`StoreOp::Missing`](kad_core::StoreOp::Missing): which marks belong to no record of the part.
+/// Answers [`StoreOp::Missing`] with the marks that belong to no record of the segment.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the reader.
 pub fn missing(reader: &Reader, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
     let held = reader.marks(segment, usize::MAX)?;
     let held: BTreeSet<u128> = held.into_iter().map(|(_, mark)| mark).collect();
@@ -195,13 +289,13 @@ pub fn missing(reader: &Reader, segment: Segment, marks: &[u128]) -> Result<Stor
     ))
 }
 
-/// Answers [`StoreOp::Fetch`](kad_core::StoreOp::Fetch): records of a part with these marks or, unless `listed`,
-/// without, verified as they are read; at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. `marks` must be sorted. Only
-/// the first [`MAX_LISTED`] records of the part are looked at, which are those that are told of: nobody can ask for a
-/// walk through the store.
+/// Answers [`StoreOp::Fetch`] with the records of a segment that have these marks or, unless
+/// `listed`, none of them; at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. `marks` must be sorted. Considers only the
+/// first [`MAX_LISTED`] records of the segment, as [`compared`] lists no others, so that peers cannot make the node
+/// read its whole store.
 ///
 /// # Errors
-/// Those of the reader.
+/// Errors of the reader.
 pub fn fetched(
     reader: &Reader,
     rules: &Rules,
@@ -219,7 +313,7 @@ pub fn fetched(
     for key in keys {
         let keys = Prefix::new(key, MAX_PREFIX_BITS);
         let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS);
-        // Somebody may have made any number of keys that begin alike.
+        // An attacker can create any number of keys with the same first 64 bits.
         for _ in 0..MAX_LISTED / MAX_RECORDS {
             let page = reader.scan(&scan)?;
             report(&page.damaged, &mut damaged);
@@ -248,19 +342,19 @@ pub fn fetched(
 /// What is wrong with a stored record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {
-    /// It is not what was written.
+    /// Its bytes are not those that were written.
     Unreadable,
-    /// It proves something, but belongs into another slot.
+    /// It is valid, but in the slot of another record.
     Misplaced,
-    /// It no longer proves itself.
+    /// It breaks the rules of the network.
     Unproven(RecordError),
 }
 
 impl std::fmt::Display for Damage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unreadable => f.write_str("it is not what was written"),
-            Self::Misplaced => f.write_str("the record belongs elsewhere"),
+            Self::Unreadable => f.write_str("its bytes differ from those written"),
+            Self::Misplaced => f.write_str("it is in the slot of another record"),
             Self::Unproven(error) => error.fmt(f),
         }
     }

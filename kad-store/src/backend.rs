@@ -1,8 +1,8 @@
-//! What a database does for a store: it holds bytes in order.
+//! The interface between a store and its database.
 //!
-//! Implement [`Backend`] to keep records in another database, or [`AsyncBackend`] if its client is asynchronous, and run
-//! [`conformance::run`](crate::conformance::run) on it. What a record means, which version wins, limits, eviction and
-//! expiry are the business of [`Store`](crate::Store), which is the same above every backend.
+//! Implement [`Backend`] to keep records in another database, or [`AsyncBackend`] if its client is asynchronous, and
+//! test it with [`conformance::run`](crate::conformance::run). Versions, limits, eviction and expiry are the same for
+//! every backend: [`Store`](crate::Store) implements them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,23 +11,23 @@ use bytes::Bytes;
 
 use crate::StoreError;
 
-/// An ordered map from bytes to bytes, in a few tables.
+/// An ordered map from bytes to bytes in each of four [tables](Table).
 ///
-/// One [`Store`](crate::Store) writes, from one thread at a time, while any number of threads read. So a backend belongs
-/// to one node: two nodes that share a database need tables of their own.
+/// One thread at a time writes, while any number of threads read. A backend belongs to one node: nodes that share a
+/// database need separate tables.
 ///
-/// All methods may block, for milliseconds if need be: a node calls them on threads that may wait.
+/// All methods may block: a node calls them on threads outside of its async runtime.
 pub trait Backend: Send + Sync + 'static {
-    /// The values of these keys, in the order of the keys; `None` for a key that is not there. At most a few thousand
-    /// keys at once.
+    /// Returns the values of up to 65,536 keys, in the order of the keys; `None` for a missing key.
     ///
     /// # Errors
-    /// Why the database could not be read: [`StoreError::backend`] takes any error. [`StoreError::Corrupt`] if one of the
-    /// values is damaged; then the store asks for each of them alone.
+    /// [`StoreError::backend`] wraps any error of a database. After [`StoreError::Corrupt`] the store reads each key
+    /// separately, so that one damaged value does not hide the others.
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError>;
 
-    /// Keys and values from `range.start`, included, to `range.end`, excluded: the first `limit` of them in this order.
-    /// Keys sort byte by byte, as slices do in Rust and blobs in SQL. The start is never behind the end.
+    /// Returns the first `limit` keys and values, in the given order, from `range.start` (included) to `range.end`
+    /// (excluded). Keys are compared byte by byte, like slices in Rust and blobs in SQL. The start is never after the
+    /// end.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
@@ -39,36 +39,36 @@ pub trait Backend: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
 
-    /// Makes these changes, and returns once they are durable. No key of a table is in there twice.
+    /// Applies the changes, and returns once they are durable. No key occurs twice in a table.
     ///
-    /// The changes of one record, in all tables, must be there together or not at all, also after a power cut. They
-    /// follow each other, and their keys end in the same [`SLOT`] bytes. A database that can should make all changes in
-    /// one transaction.
+    /// Apply all changes in one transaction if the database has transactions of any size. At least the changes to one
+    /// record must be atomic, also if the power fails: they follow each other in `changes`, and their keys end in the
+    /// same [`SLOT`] bytes.
     ///
     /// # Errors
-    /// Why nothing, or not everything, was changed. If that is uncertain, as after a lost connection, any error will do:
-    /// the store reads the records again. But what these reads have not shown must not appear later.
+    /// Any error if the changes were not applied, or if that is unknown, as after a lost connection. The store then
+    /// reads the records again. A change that these reads did not see must not take effect later.
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError>;
 }
 
 /// A table of a [`Backend`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Table {
-    /// What is known of each record: some 50 bytes. Read as a whole when a store is opened.
+    /// The metadata of each record, 49 bytes. [`Store::open`](crate::Store::open) reads the whole table.
     Entries,
-    /// The records themselves, up to 64 KiB each.
+    /// The records, up to 65,724 bytes each.
     Bodies,
-    /// Which records expire when; all values are empty.
+    /// An index of the records by expiry. All values are empty.
     ByExpiry,
-    /// Which records are due for republishing when; all values are empty.
+    /// An index of the records by the time at which they are due for republishing. All values are empty.
     ByDue,
 }
 
 impl Table {
-    /// All tables, in the order of their numbers (`table as usize`).
+    /// All tables; `ALL[table as usize]` is `table`.
     pub const ALL: [Self; 4] = [Self::Entries, Self::Bodies, Self::ByExpiry, Self::ByDue];
 
-    /// A name for the database, of lowercase letters and underscores.
+    /// The name of the table, of lowercase letters and underscores.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -80,27 +80,27 @@ impl Table {
     }
 }
 
-/// The order in which a range is read.
+/// The order of the keys of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// From the least key to the greatest.
+    /// Smallest key first.
     Ascending,
-    /// From the greatest key to the least.
+    /// Greatest key first.
     Descending,
 }
 
-/// Writes a value, or removes one.
+/// A value to write or to remove.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The table.
     pub table: Table,
-    /// The key: at most 73 bytes.
+    /// The key, at most 73 bytes.
     pub key: Bytes,
-    /// The new value; `None` removes the key, whether it is there or not.
+    /// The new value. `None` removes the key, which may be missing.
     pub value: Option<Bytes>,
 }
 
-/// Bytes that name a record. All keys end in them.
+/// Length of the bytes that identify a record. All keys end in them.
 pub const SLOT: usize = 65;
 
 impl<B: Backend + ?Sized> Backend for Arc<B> {
@@ -123,7 +123,7 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
     }
 }
 
-/// A [`Backend`] whose client is asynchronous. `Blocking` makes a [`Backend`] of it.
+/// A [`Backend`] with an asynchronous client. `Blocking` turns it into a [`Backend`].
 pub trait AsyncBackend: Send + Sync + 'static {
     /// As [`Backend::get`].
     ///
@@ -154,7 +154,7 @@ pub trait AsyncBackend: Send + Sync + 'static {
     fn commit(&self, changes: &[Change]) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 
-/// Runs an [`AsyncBackend`] in a tokio runtime, while the calling thread waits.
+/// A [`Backend`] that runs an [`AsyncBackend`] in a tokio runtime while the calling thread waits.
 #[cfg(feature = "tokio")]
 #[derive(Debug, Clone)]
 pub struct Blocking<B> {
@@ -164,7 +164,7 @@ pub struct Blocking<B> {
 
 #[cfg(feature = "tokio")]
 impl<B: AsyncBackend> Blocking<B> {
-    /// A backend for the runtime from which this is called.
+    /// A backend that uses the current tokio runtime.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
@@ -176,7 +176,7 @@ impl<B: AsyncBackend> Blocking<B> {
 }
 
 /// # Panics
-/// On a thread that runs asynchronous tasks, which must not wait. Use `tokio::task::spawn_blocking` there.
+/// If called from an async task: use `tokio::task::spawn_blocking` there.
 #[cfg(feature = "tokio")]
 impl<B: AsyncBackend> Backend for Blocking<B> {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {

@@ -1,16 +1,16 @@
-//! Tests of a [`Backend`], for those of this crate and for yours.
+//! Tests for implementations of [`Backend`].
 //!
 //! ```
-//! use kad_store::conformance::{self, Survives};
+//! use kad_store::conformance::{self, Durability};
 //! use kad_store::MemoryBackend;
 //!
-//! let proven = conformance::run(Survives::Nothing, |_name| MemoryBackend::default());
-//! assert_eq!(proven.len(), 8);
+//! let rules = conformance::run(Durability::InMemory, |_name| MemoryBackend::default());
+//! assert_eq!(rules.len(), 8);
 //! ```
 //!
-//! Each rule is tested on a database of its own. The suite drops a backend and opens the same database again to see what
-//! a crash leaves. It does not pull the plug: that a commit is on the disk, and not in a cache of the operating system,
-//! is for you to know. It takes a few seconds at most.
+//! Each rule is tested on a database of its own, within a few seconds in total. To simulate a crash, the suite drops a
+//! backend and opens the same database again. It cannot test whether a commit has reached the disk, or only a cache of
+//! the operating system, when it returns.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -22,35 +22,36 @@ use bytes::Bytes;
 use crate::backend::SLOT;
 use crate::{Backend, Change, Order, Table};
 
-/// What of a database is still there after its backend was dropped and opened again.
+/// Whether a database survives its backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Survives {
-    /// Nothing: it is in memory. The rules on crashes are left out.
-    Nothing,
-    /// All commits.
-    Commits,
+pub enum Durability {
+    /// The database is lost when its backend is dropped. The suite skips the rules on crashes.
+    InMemory,
+    /// All commits are there when the database is opened again.
+    Persistent,
 }
 
-/// Tests all rules, and returns them.
+/// Tests the rules, and returns them.
 ///
-/// `open` opens the database of a name: an empty one when the name is new, else the same as before, whose backend has
-/// been dropped meanwhile. Names consist of lowercase letters and underscores, so they can name files and tables.
+/// `open` opens the database with a name. For a new name it creates an empty database. For a known one it opens the
+/// same database again, whose previous backend was dropped. Names consist of lowercase letters and underscores, so they
+/// are valid for files and tables.
 ///
 /// # Panics
-/// With the rule that the backend broke, or the error that it answered. This is meant for tests.
-pub fn run<B: Backend>(survives: Survives, mut open: impl FnMut(&str) -> B) -> Vec<&'static str> {
-    let mut proven = Vec::new();
+/// If the backend breaks a rule or returns an error. The message has the rule.
+pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) -> Vec<&'static str> {
+    let mut tested = Vec::new();
     for (name, rule, test) in rules::<B>() {
-        if name.starts_with("reopened") && survives == Survives::Nothing {
+        if name.starts_with("reopened") && durability == Durability::InMemory {
             continue;
         }
         test(&mut || open(name));
-        proven.push(rule);
+        tested.push(rule);
     }
-    proven
+    tested
 }
 
-/// Opens the database of a rule, at first or again.
+/// Opens the database of a rule, also repeatedly.
 type Open<'a, B> = &'a mut dyn FnMut() -> B;
 
 type Rule<B> = (&'static str, &'static str, fn(Open<'_, B>));
@@ -59,7 +60,7 @@ fn rules<B: Backend>() -> [Rule<B>; 10] {
     [
         (
             "values",
-            "get answers with the latest values, in the order of the keys",
+            "get returns the latest values, in the order of the keys",
             values,
         ),
         ("tables", "the tables do not share their keys", tables),
@@ -73,8 +74,16 @@ fn rules<B: Backend>() -> [Rule<B>; 10] {
             "a range includes its start and excludes its end",
             bounds,
         ),
-        ("limits", "a range gives the first pairs up to its limit", limits),
-        ("sizes", "values of all sizes come back, up to a megabyte", sizes),
+        (
+            "limits",
+            "a range returns at most as many pairs as its limit",
+            limits,
+        ),
+        (
+            "sizes",
+            "values of up to a megabyte are returned unchanged",
+            sizes,
+        ),
         (
             "many",
             "a commit of 10,000 changes and a get of 2,000 keys work",
@@ -88,7 +97,7 @@ fn rules<B: Backend>() -> [Rule<B>; 10] {
         ("reopened", "commits survive a crash", reopened),
         (
             "reopened_often",
-            "a commit is there as a whole after a crash",
+            "a commit is complete after a crash",
             reopened_often,
         ),
     ]
@@ -103,7 +112,7 @@ fn same<T: PartialEq + Debug>(found: T, right: T, rule: &str) {
     );
 }
 
-/// A backend with every error a panic.
+/// A backend whose errors are panics.
 struct Tested<B>(B);
 
 impl<B: Backend> Tested<B> {
@@ -148,7 +157,7 @@ fn remove(table: Table, key: &[u8]) -> Change {
     }
 }
 
-/// As long as those of a store, with bytes that are no text.
+/// A key with the length of those of a store, and bytes that are not valid UTF-8.
 fn key(number: u64) -> [u8; SLOT] {
     let mut key = [0xff; SLOT];
     key[..8].copy_from_slice(&number.to_be_bytes());
@@ -178,13 +187,13 @@ fn values<B: Backend>(open: Open<'_, B>) {
     same(
         get(&[b"c", b"x", b"a", b"c"]),
         vec![some(""), None, some("1"), some("")],
-        "get answers in the order of the keys, with None for a key that is not there",
+        "get returns values in the order of the keys, and None for a missing key",
     );
     backend.commit(&[set(table, b"a", b"3"), remove(table, b"b"), remove(table, b"x")]);
     same(
         get(&[b"a", b"b", b"c"]),
         vec![some("3"), None, some("")],
-        "a commit replaces and removes values, and nothing else",
+        "a commit replaces and removes only the values that it names",
     );
 }
 
@@ -205,7 +214,7 @@ fn tables<B: Backend>(open: Open<'_, B>) {
 
 fn order<B: Backend>(open: Open<'_, B>) {
     let backend = Tested(open());
-    // In order: a shorter key comes before those that begin with it, and bytes have no sign.
+    // Ascending: a prefix comes before longer keys, and bytes are unsigned.
     let keys: [&[u8]; 8] = [b"\0", b"\0\0", b"\0\xff", b"A", b"a", b"a\0", b"\x7f", b"\x80\0"];
     let mixed = [5, 2, 7, 0, 3, 6, 1, 4].map(|place| keys[place]);
     backend.insert(&mixed);
@@ -261,17 +270,17 @@ fn limits<B: Backend>(open: Open<'_, B>) {
     same(
         numbers(Order::Ascending, 3),
         vec![10, 11, 12],
-        "a limit leaves the first keys",
+        "an ascending range returns the first keys",
     );
     same(
         numbers(Order::Descending, 3),
         vec![19, 18, 17],
-        "a limit leaves the last keys if they descend",
+        "a descending range returns the last keys",
     );
     same(
         numbers(Order::Ascending, 1000).len(),
         10,
-        "a limit that is not reached changes nothing",
+        "a range shorter than its limit is returned whole",
     );
 }
 
@@ -284,7 +293,7 @@ fn sizes<B: Backend>(open: Open<'_, B>) {
         same(
             found.as_deref() == Some(&value[..]),
             true,
-            "a value comes back as it was written",
+            "a value is returned as it was written",
         );
     }
 }
@@ -326,19 +335,19 @@ fn threads<B: Backend>(open: Open<'_, B>) {
         let mut latest = 0;
         while !is_over.load(Ordering::Relaxed) {
             let found = backend.get(Table::Bodies, &[&key(0)]).pop().flatten();
-            let found = found.expect("the backend breaks a rule: a value that is replaced is always there");
+            let found = found.expect("the backend breaks a rule: readers find a value while it is replaced");
             same(found[..] == value(found[0]), true, "a value is read as a whole");
             same(
                 found[0] >= latest,
                 true,
-                "no reader goes back to an earlier commit",
+                "a reader never sees an earlier commit than before",
             );
             latest = found[0];
             let keys = backend.range((&key(0), &key(u64::MAX)), Order::Ascending, 1000);
             same(
                 keys.len() > usize::from(latest),
                 true,
-                "what was committed stays in its range",
+                "a range contains all earlier commits",
             );
         }
     };
@@ -373,7 +382,7 @@ fn reopened<B: Backend>(open: Open<'_, B>) {
     same(
         Tested(open()).get(Table::Entries, &[b"stays", b"goes"]),
         vec![Some(Bytes::from_static(b"2")), None],
-        "what was committed is there after a crash, and what was removed is not",
+        "the values after a crash are those of the last commit",
     );
 }
 
@@ -395,7 +404,7 @@ fn reopened_often<B: Backend>(open: Open<'_, B>) {
             same(
                 found,
                 [0; 4].map(|_| value.clone()),
-                "a commit is there in all tables after a crash",
+                "after a crash, a commit is complete in all tables",
             );
         }
     }

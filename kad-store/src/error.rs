@@ -1,58 +1,58 @@
-//! What can go wrong with a store, in sentences for the person who runs the node.
+//! The error type of stores and backends.
 
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
-/// Why a store could not do what it was asked.
+/// An error of a store.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// Somebody else has the store open: another process, or this one. Nothing was changed.
+    /// The store is open already, in this process or another one.
     #[error("the store {path} is in use by another node", path = .path.display())]
     Locked {
         /// The store.
         path: PathBuf,
     },
-    /// What lies there is no record store. Nothing was changed.
+    /// The file is not a record store. It was not changed.
     #[error("{path} is not a record store; it was left as it is", path = .path.display())]
     Foreign {
-        /// What was to be opened.
+        /// The file.
         path: PathBuf,
     },
-    /// The store was written in another format. Nothing was changed.
-    #[error("the store {path} has format {found}, and this program reads format {supported} only", path = .path.display())]
+    /// The store has another format. It was not changed.
+    #[error("the store {path} has format {found}, but this program reads only format {supported}", path = .path.display())]
     Format {
         /// The store.
         path: PathBuf,
         /// The format of the store.
         found: u64,
-        /// The only format that this program reads and writes.
+        /// The format that this program reads and writes.
         supported: u64,
     },
-    /// What was read back is not what was written.
+    /// The data read differs from the data written.
     #[error("the store is damaged: {what}")]
     Corrupt {
-        /// What did not hold.
+        /// What is wrong.
         what: String,
     },
-    /// [`MAX_BATCH_SLOTS`](crate::MAX_BATCH_SLOTS) or [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES) is reached. Nothing
-    /// was changed: flush, then ask again.
-    #[error("too much was written since the last flush")]
+    /// [`MAX_BATCH_SLOTS`](crate::MAX_BATCH_SLOTS) or [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES) is reached. The
+    /// operation changed nothing: flush, then repeat it.
+    #[error("the store has to be flushed before it takes more")]
     BatchFull,
-    /// The store of this reader was closed.
+    /// The [`Store`](crate::Store) of this reader was dropped.
     #[error("the store is closed")]
     Closed,
-    /// The operating system refused: a full disk, missing permission, a failing device.
+    /// An I/O error, such as a full disk or a missing permission.
     #[error("the disk refused: {0}")]
     Io(#[from] io::Error),
-    /// An error that only the backend understands.
+    /// Any other error of the database.
     #[error("the backend failed: {0}")]
     Backend(#[source] Box<dyn Error + Send + Sync>),
 }
 
 impl StoreError {
-    /// The error of a database: `connection.execute(..).map_err(StoreError::backend)?`.
+    /// Wraps the error of a database: `connection.execute(..).map_err(StoreError::backend)?`.
     pub fn backend(error: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self::Backend(error.into())
     }

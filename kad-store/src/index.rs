@@ -1,26 +1,23 @@
-//! An index of what a store holds: the [`Fingerprint`] of any segment in the time that the depth of the tree takes, and
-//! the marks in it.
+//! An index in memory of the hashes of all records. It returns the [`Fingerprint`] of any segment, in logarithmic time.
 //!
 //! The index is the Merkle tree that [`kad_core::summary`] defines: a binary tree over the positions of the records, in
-//! which each inner node has more than 32 records and two children that are not empty. A change to one record discards
-//! the hashes on the way from its leaf to the root. They are computed again when a fingerprint is asked for, so opening
-//! a store or writing a batch hashes nothing.
-//!
-//! It lives in memory and takes some 40 bytes for each record.
+//! which each inner node has more than 32 records and two children that are not empty. A change to a record discards
+//! the hashes from its leaf up to the root. The next request for a fingerprint computes them again, so opening a store
+//! or writing a batch hashes nothing. Each record takes about 40 bytes.
 
 use std::sync::OnceLock;
 
 use kad_core::summary::{LEAF, Position};
 use kad_core::{Fingerprint, Key, Prefix, ReplicaClass, Segment};
 
-/// Records for which a leaf that is full gets memory: doubling would waste a third of it.
+/// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;
 
-/// The marks of all records of a store: a tree for each class of replicas.
+/// The [`mark`](kad_core::RawRecord::mark)s of all records of a store, in one tree for each replica class.
 #[derive(Debug, Default)]
 pub struct Index([Node; ReplicaClass::EACH.len()]);
 
-/// A set of records with its fingerprint, once that was asked for.
+/// A set of records, with its fingerprint if that was computed.
 #[derive(Debug, Default)]
 struct Node {
     fingerprint: OnceLock<Fingerprint>,
@@ -31,18 +28,18 @@ struct Node {
 enum Records {
     /// At most [`LEAF`] records, ascending.
     Leaf(Vec<Position>),
-    /// More than that.
+    /// More than [`LEAF`] records.
     Inner(Box<Inner>),
 }
 
 #[derive(Debug)]
 struct Inner {
     count: usize,
-    /// The first bit in which the positions differ.
+    /// The first bit in which the positions of the records differ.
     bit: u8,
-    /// A position that agrees with those of all records before that bit. Its record may be gone.
+    /// A position that equals those of all records before that bit. Its record may have been removed.
     position: Position,
-    /// The records with a 0 there, and those with a 1; neither is empty.
+    /// The records with bit 0 and those with bit 1; neither is empty.
     halves: [Node; 2],
 }
 
@@ -53,17 +50,17 @@ impl Default for Records {
 }
 
 impl Index {
-    /// Adds a record, unless it is there already.
+    /// Adds a record unless the index has it.
     pub fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
         let _ = self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
     }
 
-    /// Removes a record, if it is there.
+    /// Removes a record if the index has it.
     pub fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
         let _ = self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
     }
 
-    /// Whether there are records under a prefix, of any class.
+    /// Whether there are records of any class under a prefix.
     #[must_use]
     pub fn has(&self, prefix: Prefix) -> bool {
         ReplicaClass::EACH
@@ -116,7 +113,7 @@ impl Node {
         }
     }
 
-    /// Returns whether the record was not there before.
+    /// Adds a record; returns false if the node has it already.
     fn insert(&mut self, position: Position) -> bool {
         let is_new = match &mut self.records {
             Records::Leaf(positions) => match positions.binary_search(&position) {
@@ -150,7 +147,7 @@ impl Node {
         is_new
     }
 
-    /// Makes this node the parent of what it was and of a record that differs from all of that at a bit.
+    /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
     fn put_beside(&mut self, position: Position, bit: u8) {
         let (rest, single) = (std::mem::take(self), Self::leaf(vec![position]));
         self.records = Records::Inner(Box::new(Inner {
@@ -164,7 +161,7 @@ impl Node {
         }));
     }
 
-    /// Returns whether the record was there.
+    /// Removes a record; returns false if the node does not have it.
     fn remove(&mut self, position: Position) -> bool {
         let was_there = match &mut self.records {
             Records::Leaf(positions) => {
@@ -176,7 +173,14 @@ impl Node {
                 let was_there = inner.halves[half].remove(position);
                 inner.count -= usize::from(was_there);
                 if inner.count <= LEAF {
-                    self.records = Records::Leaf(inner.halves.iter().flat_map(Self::few).copied().collect());
+                    self.records = Records::Leaf(
+                        inner
+                            .halves
+                            .iter()
+                            .flat_map(Self::leaf_positions)
+                            .copied()
+                            .collect(),
+                    );
                 } else if inner.halves[half].len() == 0 {
                     *self = std::mem::take(&mut inner.halves[1 - half]);
                     return true;
@@ -200,7 +204,7 @@ impl Node {
         })
     }
 
-    /// The smallest node that has all records under a prefix; `None` if there are none. Only a leaf can have others.
+    /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have other records too.
     fn under(&self, prefix: Prefix) -> Option<&Self> {
         let first = Position::new(prefix.bits(), 0);
         let mut node = self;
@@ -224,8 +228,8 @@ impl Node {
         }
     }
 
-    /// The positions of a leaf; none of an inner node.
-    fn few(&self) -> &[Position] {
+    /// The positions of a leaf; empty for an inner node.
+    fn leaf_positions(&self) -> &[Position] {
         match &self.records {
             Records::Leaf(positions) => positions,
             Records::Inner(_) => &[],
@@ -233,7 +237,7 @@ impl Node {
     }
 }
 
-/// Halves more than [`LEAF`] records at the first bit in which they differ.
+/// Splits more than [`LEAF`] records at the first bit in which they differ.
 fn split(positions: &[Position]) -> Records {
     let (position, last) = (positions[0], positions[positions.len() - 1]);
     let bit = position.common_bits(last);
@@ -246,7 +250,7 @@ fn split(positions: &[Position]) -> Records {
     }))
 }
 
-/// Those of a leaf that have a prefix.
+/// The positions of a leaf that have a prefix.
 fn within(positions: &[Position], prefix: Prefix) -> &[Position] {
     let last = prefix.last().to_limbs()[0];
     let from = positions.partition_point(|position| position.key() < prefix.bits());
@@ -266,7 +270,7 @@ mod tests {
         Key::from_limbs([bits, 1, 2, 3])
     }
 
-    /// Keys that gather, so that the tree is deep in places.
+    /// Clustered keys, so that parts of the tree are deep.
     fn bits() -> impl Strategy<Value = u64> {
         prop_oneof![
             any::<u64>(),
@@ -275,7 +279,7 @@ mod tests {
         ]
     }
 
-    /// Nearly all marks of one class, so that its tree is deep.
+    /// Nearly always the same class, so that its tree is deep.
     fn class(mark: u128) -> ReplicaClass {
         match mark >> 32 & 63 {
             1 => ReplicaClass::All,
@@ -288,13 +292,13 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn each_prefix_has_the_fingerprint_and_the_marks_of_the_records_under_it(
+        fn each_prefix_has_the_fingerprint_and_the_marks_of_its_records(
             steps in prop::collection::vec((bits(), 0u128..50, prop::bool::weighted(0.7)), 0..600),
             parts in prop::collection::vec((bits(), 0u8..=64), 1..40),
         ) {
             let (mut index, mut oracle) = (Index::default(), BTreeSet::new());
             for (bits, mark, insert) in steps {
-                // Hashes are computed while the tree grows, too.
+                // Compute hashes while the tree grows.
                 if mark == 0 {
                     let _ = index.fingerprint(Prefix::new(bits, 8).into());
                 }
@@ -320,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_records_of_one_key_leave_nothing_once_they_are_removed() {
+    fn ten_thousand_records_of_one_key_can_be_added_and_removed() {
         let mut index = Index::default();
         (0..10_000).for_each(|mark| index.insert(key(9), ReplicaClass::Half, mark << 32));
         let segment = |prefix| Segment {

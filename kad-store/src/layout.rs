@@ -1,6 +1,6 @@
-//! Keys and values of the tables, as bytes. All integers are big-endian, so bytes sort as slots and times do.
+//! The encoding of keys and values. Integers are big-endian, so that encoded keys sort like slots and times.
 
-use kad_core::{Key, Kind, NodeId, ReplicaClass, Slot, Source, UnixTime};
+use kad_core::{Duration, Key, Kind, NodeId, ReplicaClass, Slot, Source, UnixTime};
 
 use crate::backend::SLOT;
 use crate::{Entry, StoreError};
@@ -8,16 +8,16 @@ use crate::{Entry, StoreError};
 /// time:8 slot:65
 pub(crate) const TIMED: usize = 8 + SLOT;
 
-/// expiry:8 due:8 flags:1 length:4 mark:16 source:8
-const ENTRY: usize = 45;
+/// expiry:8 due:8 flags:1 lifetime:4 length:4 mark:16 source:8
+const ENTRY: usize = 49;
 
 /// The flag of an own record.
 const OWN: u8 = 1;
 
-/// The flag of a record that deletes or withdraws.
+/// The flag of a deletion or withdrawal.
 const IS_TOMBSTONE: u8 = 2;
 
-/// The flags from this bit on are the class of replicas.
+/// The replica class is in the flags from this bit on.
 const REPLICAS_SHIFT: u8 = 2;
 
 /// key:32 kind:1 provider:32
@@ -56,24 +56,27 @@ impl Entry {
         let mut bytes = [0; ENTRY];
         bytes[..8].copy_from_slice(&self.expiry.as_secs().to_be_bytes());
         bytes[8..16].copy_from_slice(&self.due.as_secs().to_be_bytes());
-        bytes[16] = if self.own { OWN } else { 0 }
+        bytes[16] = if self.own.is_some() { OWN } else { 0 }
             | if self.is_tombstone { IS_TOMBSTONE } else { 0 }
             | (self.replicas as u8) << REPLICAS_SHIFT;
-        // No record is longer than MAX_RECORD.
-        bytes[17..21].copy_from_slice(&(self.length as u32).to_be_bytes());
-        bytes[21..37].copy_from_slice(&self.mark.to_be_bytes());
-        bytes[37..].copy_from_slice(&self.source.to_u64().to_be_bytes());
+        let lifetime = self.own.unwrap_or_default().as_secs();
+        bytes[17..21].copy_from_slice(&u32::try_from(lifetime).unwrap_or(u32::MAX).to_be_bytes());
+        // MAX_RECORD is below 2^32.
+        bytes[21..25].copy_from_slice(&(self.length as u32).to_be_bytes());
+        bytes[25..41].copy_from_slice(&self.mark.to_be_bytes());
+        bytes[41..].copy_from_slice(&self.source.to_u64().to_be_bytes());
         bytes
     }
 
     pub(crate) fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {
         let (expiry, due) = (take_time(&mut bytes)?, take_time(&mut bytes)?);
         let [flags] = take(&mut bytes)?;
+        let lifetime = Duration::from_secs(u32::from_be_bytes(take(&mut bytes)?).into());
         let replicas = ReplicaClass::EACH.get(usize::from(flags >> REPLICAS_SHIFT));
         Ok(Self {
             expiry,
             due,
-            own: flags & OWN != 0,
+            own: (flags & OWN != 0).then_some(lifetime),
             is_tombstone: flags & IS_TOMBSTONE != 0,
             replicas: *replicas.ok_or_else(|| StoreError::Corrupt {
                 what: format!("an entry has the flags {flags}"),
@@ -115,7 +118,7 @@ mod tests {
     proptest! {
         #[test]
         fn bytes_come_back_and_sort_alike(
-            a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: bool, is_tombstone: bool,
+            a in slot(), b in slot(), s in any::<u64>(), t in any::<u64>(), own: Option<u32>, is_tombstone: bool,
             class in 0..3usize, length: u32, mark: u128, source: u64,
         ) {
             let (s, t) = (UnixTime::from_secs(s), UnixTime::from_secs(t));
@@ -127,6 +130,7 @@ mod tests {
             prop_assert_eq!(p.cmp(&q), (s, a).cmp(&(t, b)));
             let source = Source::new(source);
             let length = length.into();
+            let own = own.map(|secs| Duration::from_secs(secs.into()));
             let replicas = ReplicaClass::EACH[class];
             let entry = Entry { expiry: s, due: t, own, is_tombstone, replicas, length, mark, source };
             prop_assert_eq!(Entry::from_bytes(&entry.to_bytes()).unwrap(), entry);

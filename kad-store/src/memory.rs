@@ -1,4 +1,4 @@
-//! A backend in memory: for tests, simulations and nodes without a disk.
+//! The backend in memory, for tests, simulations and nodes without a disk.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -11,13 +11,13 @@ use bytes::Bytes;
 use crate::layout::TIMED;
 use crate::{Backend, Change, Order, StoreError, Table};
 
-/// Holds everything until it is dropped. Share it in an `Arc` to open a store on it again.
+/// A database in memory. Keep it in an [`Arc`](std::sync::Arc) to open a store on it again.
 ///
-/// Each record costs its bytes and some 700 more. Reads share the bytes of records, they do not copy them.
+/// Each record takes its bytes and about 700 more. Reads share the bytes instead of copying them.
 #[derive(Debug, Default)]
 pub struct MemoryBackend(RwLock<[BTreeMap<Key, Bytes>; Table::ALL.len()]>);
 
-/// A key beside its neighbours in the tree, so that a search does not follow a pointer for each comparison.
+/// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer.
 #[derive(Debug, Clone, Copy)]
 struct Key {
     length: u8,
@@ -26,7 +26,7 @@ struct Key {
 
 impl From<&[u8]> for Key {
     /// # Panics
-    /// If it is longer than any key of a store.
+    /// If the key is longer than [`TIMED`] bytes, which no key of a store is.
     fn from(key: &[u8]) -> Self {
         let mut bytes = [0; TIMED];
         bytes[..key.len()].copy_from_slice(key);

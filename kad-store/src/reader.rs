@@ -1,4 +1,4 @@
-//! Reading a store, from any thread, beside its writer.
+//! Reading a store from any thread, while it is written.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
@@ -9,27 +9,27 @@ use kad_core::{Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
 use crate::tables::Tables;
 use crate::{Entry, Index, MAX_PAGE_BYTES, Order, Page, Scan, StoreError, StoredRecord, Table};
 
-/// Reads what the last flush of a [`Store`](crate::Store) left. Cheap to clone. Once the store is dropped, all methods
-/// answer [`StoreError::Closed`].
+/// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
+/// with [`StoreError::Closed`].
 #[derive(Clone)]
 pub struct Reader(pub(crate) Arc<Shared>);
 
-/// A page of slots with what is known of their records, and where to go on, as [`Page::next`].
+/// A page of slots with the metadata of their records, and the position of the next page, like [`Page::next`].
 pub type EntryPage = (Vec<(Slot, Entry)>, Option<Slot>);
 
-/// What a store and its readers share.
+/// The state that a store shares with its readers.
 pub(crate) struct Shared {
     /// `None` once the store is closed.
     pub(crate) tables: RwLock<Option<Tables>>,
-    /// The marks of all records.
+    /// The hashes of all records.
     pub(crate) index: RwLock<Index>,
 }
 
 impl Reader {
-    /// What is held in a slot.
+    /// Returns the record in a slot.
     ///
     /// # Errors
-    /// [`StoreError::Corrupt`] if the record is damaged; other variants say why the store could not be read.
+    /// [`StoreError::Corrupt`] if the record is damaged, and errors of the backend.
     pub fn get(&self, slot: &Slot) -> Result<Option<StoredRecord>, StoreError> {
         let tables = self.0.tables()?;
         let held = match self.may_hold(slot.key) {
@@ -38,22 +38,24 @@ impl Reader {
         };
         let record = held.map(|held| {
             held.into_stored(*slot).ok_or_else(|| StoreError::Corrupt {
-                what: format!("the record under the key {} is not what was written", slot.key),
+                what: format!(
+                    "the record under the key {} differs from what was written",
+                    slot.key
+                ),
             })
         });
         record.transpose()
     }
 
-    /// One page of the records that the scan describes, in the order of their slots. Damaged ones are left out, and the
-    /// page names their slots.
+    /// Returns a page of the records that match the scan, in the order of their slots. The page lists the slots of
+    /// damaged records separately.
     ///
-    /// Paging beside a writer is safe: a record that matches throughout is returned exactly once, one that comes, goes
-    /// or changes meanwhile at most once, and the scan ends, because the position is a slot and only moves on. A scan by
-    /// due time costs what is due and not what is held; it may leave out a record whose due time changes during the
-    /// call, and the next one finds it.
+    /// Records may change between pages: the pages contain a record once if it matches throughout, and at most once if
+    /// it is added, removed or changed meanwhile. The cost of a scan by due time depends on the number of due records,
+    /// not on that of all records. It may miss a record whose due time changes during the call; the next scan finds it.
     ///
     /// # Errors
-    /// Why the store could not be read.
+    /// Errors of the backend.
     pub fn scan(&self, scan: &Scan) -> Result<Page, StoreError> {
         let tables = self.0.tables()?;
         let (mut entries, mut next) = self.entries(scan)?;
@@ -82,19 +84,19 @@ impl Reader {
         Ok(page)
     }
 
-    /// The slots of a page with what is known of their records, without reading these.
+    /// Returns the slots of a page with the metadata of their records. Reads no records.
     ///
     /// # Errors
-    /// As for [`scan`](Self::scan).
+    /// Errors of the backend.
     pub fn entries(&self, scan: &Scan) -> Result<EntryPage, StoreError> {
         let tables = self.0.tables()?;
         let (Some(start), most) = (scan.start(), scan.most()) else {
             return Ok(Default::default());
         };
-        let walk = tables.walk(start, &scan.last, Order::Ascending, most + 1);
-        let is_wanted = |entry: &Entry| entry.own || !scan.own;
+        let all = tables.entries_in(start, &scan.last, Order::Ascending, most + 1);
+        let is_wanted = |entry: &Entry| entry.own.is_some() || !scan.own;
         let Some(until) = scan.due_by else {
-            let wanted = walk.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
+            let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
             let mut entries: Vec<_> = wanted.take(most + 1).collect::<Result<_, _>>()?;
             let next = (entries.len() > most).then(|| entries[most - 1].0);
             entries.truncate(most);
@@ -103,7 +105,7 @@ impl Reader {
         let due = |first, last| tables.by_time(Table::ByDue, first, last, most + 1);
         let ahead = scan.or_from.map(|from| due(from, UnixTime::from_secs(u64::MAX)));
         let by_due = due(UnixTime::default(), until).chain(ahead.into_iter().flatten());
-        let by_slot = walk.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
+        let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
         let mut slots = scan.choose(by_slot, by_due.map(|due| due.map(|(_, slot)| slot)))?;
         let next = (slots.len() > most).then(|| slots[most - 1]);
         slots.truncate(most);
@@ -112,14 +114,13 @@ impl Reader {
         Ok((entries.collect(), next))
     }
 
-    /// Whether there may be records under a key; false is certain. Answered from memory.
+    /// Whether there may be records under a key; if false, there are none. Answered from memory.
     #[must_use]
     pub fn may_hold(&self, key: Key) -> bool {
         self.0.may_hold(key)
     }
 
-    /// The [`Fingerprint`] of the records of a segment, by which nodes see whether they hold the same. Answered from
-    /// memory.
+    /// The [`Fingerprint`] of the records of a segment, with which nodes compare their stores. Answered from memory.
     ///
     /// # Errors
     /// [`StoreError::Closed`].

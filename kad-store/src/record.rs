@@ -1,44 +1,62 @@
-//! What a store is given, what it gives back, and how much it may hold.
+//! Input and output of a store, and its limits.
 
 use kad_core::{Duration, Kind, NodeId, RawRecord, Record, ReplicaClass, Slot, Source, UnixTime};
 
-/// A record on its way into a store.
+/// A record to store.
 #[derive(Debug, Clone, Copy)]
 pub struct Put<'a> {
-    /// The record, verified.
+    /// The verified record.
     pub record: &'a Record,
-    /// Store only if this is the version held, 0 for none.
+    /// Store the record only if the store has this version now; 0 stands for none.
     pub expected: Option<u64>,
-    /// When the node should see to the record next: store it again if it is its own, look after it if it is not.
+    /// When an own record has to be republished, or another one compared with the copies of its nearest nodes.
     pub due: UnixTime,
-    /// Whether the node itself published it and keeps it alive. Stays true for the slot until that is removed.
-    pub own: bool,
-    /// Who sent it; own records have none.
+    /// The lifetime of a record that this node publishes; an immutable value is renewed with it. `None` for records of
+    /// other nodes. A slot stays own, with the longest lifetime it was given, until the record is removed.
+    pub own: Option<Duration>,
+    /// The address group that sent the record; [`Source::UNKNOWN`] for own records.
     pub source: Source,
-    /// The id of the node that sent it, if one did: what a node signed itself counts for it as soon as it sends it,
-    /// even if another peer has handed the same on before.
+    /// The node that sent the record, if any. A record that its author sends counts towards the author's limits, even
+    /// if another peer sent the same bytes before.
     pub sender: Option<NodeId>,
 }
 
-/// A record as it comes out of a store. Not verified: see [`Record::verify`].
+impl<'a> Put<'a> {
+    /// A record of another node without a known sender.
+    #[must_use]
+    pub const fn new(record: &'a Record, due: UnixTime) -> Self {
+        Self {
+            record,
+            expected: None,
+            due,
+            own: None,
+            source: Source::UNKNOWN,
+            sender: None,
+        }
+    }
+}
+
+/// A record as it was read from a store. Verify it with [`Record::verify`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredRecord {
-    /// Where it was found. Check it against the verified record's own slot.
+    /// The slot where it was found. Compare it with that of the verified record.
     pub slot: Slot,
     /// Its bytes and its expiry.
     pub raw: RawRecord,
-    /// When the node should see to it next.
+    /// When it is due; see [`Put::due`].
     pub due: UnixTime,
-    /// Whether the node itself published it.
-    pub own: bool,
-    /// Who sent these bytes; [`Source::UNKNOWN`] for own records.
+    /// The lifetime of a record that this node publishes; `None` for records of other nodes.
+    pub own: Option<Duration>,
+    /// The address group that sent it; [`Source::UNKNOWN`] for own records.
     pub source: Source,
 }
 
 impl StoredRecord {
-    /// Its bytes with an expiry that holds by this clock. Immutable values carry no date, so theirs is only what this
-    /// node noted: an own value does not end, and none can live longer than the network allows, unless a clock that was
-    /// ahead has dated it. Both have [`LEASE`] left, until they are published again.
+    /// The record with an expiry that is valid at `now`.
+    ///
+    /// The bytes of immutable values have no dates, so the expiry is what this node noted. It may be in the past, as
+    /// own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it becomes
+    /// an hour from now, which lasts until the value is republished.
     #[must_use]
     pub fn dated(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;
@@ -47,80 +65,79 @@ impl StoredRecord {
         if !has_ended && !is_ahead {
             return raw;
         }
-        let expiry = now + LEASE.min(max_lifetime);
-        // Bytes of a record have its layout.
+        let expiry = now + FALLBACK_LIFETIME.min(max_lifetime);
+        // The bytes were parsed before.
         RawRecord::parse(raw.as_bytes().clone(), expiry).unwrap_or(raw)
     }
 }
 
-/// Why a record does not fit.
+/// The limit because of which a record was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shortage {
-    /// Own records have reached their limits.
+pub(crate) enum LimitReached {
+    /// That of own records.
     Own,
-    /// Its sender has.
+    /// That of its sender.
     Sender,
-    /// Its key has all the providers that it may have, and none of them leaves.
+    /// That of providers of its key.
     Key,
-    /// The store is full, and nothing in it may be given up for it.
+    /// That of the whole store.
     Store,
 }
 
-/// What is known of a record without reading it.
+/// The metadata of a stored record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Entry {
-    /// When it ends.
+    /// When it expires.
     pub expiry: UnixTime,
-    /// When the node should see to it next.
+    /// When it is due; see [`Put::due`].
     pub due: UnixTime,
-    /// Whether the node itself published it.
-    pub own: bool,
-    /// Whether it deletes or withdraws what was there.
+    /// The lifetime of a record that this node publishes, in whole seconds; `None` for records of other nodes.
+    pub own: Option<Duration>,
+    /// Whether it is a deletion or a withdrawal.
     pub is_tombstone: bool,
-    /// How many nodes hold it.
+    /// How many nodes should hold it.
     pub replicas: ReplicaClass,
     /// Its length in bytes.
     pub length: u64,
-    /// Its [`mark`](RawRecord::mark), by which damage to the record is detected.
+    /// Its [`mark`](RawRecord::mark), a hash that reveals damage to the record.
     pub mark: u128,
-    /// Who sent it, [`Source::UNKNOWN`] for own records.
+    /// The address group that sent it; [`Source::UNKNOWN`] for own records.
     pub source: Source,
 }
 
-/// What an immutable value has left whose expiry says nothing.
-pub const LEASE: Duration = Duration::from_secs(3600);
+/// The remaining lifetime of an immutable value whose noted expiry is invalid.
+const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Whether a record stays until it is removed, whatever its expiry says: own immutable values do.
-pub(crate) const fn is_pinned(kind: Kind, own: bool) -> bool {
-    own && matches!(kind, Kind::Immutable)
+/// Whether a record stays until it is removed, whatever its expiry: own immutable values do.
+pub(crate) const fn is_pinned(kind: Kind, own: Option<Duration>) -> bool {
+    own.is_some() && matches!(kind, Kind::Immutable)
 }
 
-/// How much a store may hold. What a store holds beyond lowered limits stays, until it expires or has to make room.
+/// How much a store may hold. Lowered limits remove nothing at once: records beyond them stay until they expire or are
+/// evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Records of others, of all kinds, tombstones too. Default 1,000,000: with 1 KiB each this meets the default of
-    /// `max_bytes`.
-    /// Beside its bytes a record costs some 700 bytes of memory in the memory backend; in redb some 2 KiB of the file
-    /// and 70 bytes of memory, which are read from the file on opening.
+    /// Records of other nodes, tombstones included. Default 1,000,000, which with 1 KiB each is the default of
+    /// `max_bytes`. Besides its bytes, a record takes about 700 bytes of memory in the memory backend, and in redb 2
+    /// KiB of the file and 70 bytes of memory.
     pub max_records: u64,
-    /// Canonical bytes of the records of others. Default 1 GiB: a disk hardly notices, and a node that leaves hands it
-    /// over in minutes. redb's file is larger: up to three times the bytes, as pages are powers of two and old ones
-    /// wait for reuse.
+    /// Bytes of the records of other nodes. Default 1 GiB, which a node that leaves hands over in minutes. The file of
+    /// redb is up to three times as large, because it rounds record sizes up to powers of two and reuses pages late.
     pub max_bytes: u64,
-    /// Records that one sender may have sent ([`Source::UNKNOWN`] is no sender). Default 500,000: half of all, so that
-    /// no sender fills a store alone.
+    /// Records from one sender. Default 500,000, half of `max_records`, so that no sender fills the store alone. Does
+    /// not apply to [`Source::UNKNOWN`].
     pub max_records_per_source: u64,
-    /// Bytes of these. Default 512 MiB: half of all.
+    /// Bytes of the records from one sender. Default 512 MiB, half of `max_bytes`.
     pub max_bytes_per_source: u64,
-    /// Provider records of others under one key. Default 256: a popular key must not fill the store, and nobody asks
-    /// that many.
+    /// Provider records of other nodes under one key. Default 256: readers need fewer, and a popular key must not fill
+    /// the store.
     pub max_providers_per_key: u32,
-    /// Own records. Default 1,000,000: as many as those of others.
+    /// Own records. Default 1,000,000, as `max_records`.
     pub max_own_records: u64,
-    /// Canonical bytes of own records. Default 1 GiB: as many as those of others.
+    /// Bytes of own records. Default 1 GiB, as `max_bytes`.
     pub max_own_bytes: u64,
-    /// The node's own id: what is far from it goes first when the store is full. Default none: then nothing goes, and a
-    /// full store takes nothing new.
+    /// The id of this node: a full store evicts the records farthest from it. Default `None`: a full store evicts
+    /// nothing and refuses new records.
     pub around: Option<NodeId>,
 }
 
@@ -139,45 +156,45 @@ impl Default for Limits {
     }
 }
 
-/// How much a store holds.
+/// Number and size of stored records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// Records of all kinds, tombstones too.
+    /// Records of all kinds, tombstones included.
     pub records: u64,
-    /// Their canonical bytes.
+    /// Their bytes.
     pub bytes: u64,
 }
 
-/// What found no room in a store, and what had to make room.
+/// Records that a store refused or evicted because of its [`Limits`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
-pub struct Tally {
-    /// Records given up for others because the store was full.
+pub struct EvictionStats {
+    /// Records evicted because the store was full.
     pub evicted: u64,
-    /// Providers given up for others because their key was full.
+    /// Provider records evicted because their key was full.
     pub displaced: u64,
-    /// Records refused because the store was full, and nothing in it gave way.
+    /// Records refused because the store was full and could evict nothing for them.
     pub full_store: u64,
     /// Records refused because their sender had reached its limit.
     pub full_source: u64,
-    /// Providers refused because their key was full.
+    /// Provider records refused because their key was full.
     pub full_key: u64,
-    /// Own records refused because these had reached their limits.
+    /// Own records refused because they had reached their limit.
     pub full_own: u64,
 }
 
-impl Tally {
-    pub(crate) const fn note(&mut self, shortage: Shortage) {
-        match shortage {
-            Shortage::Own => self.full_own += 1,
-            Shortage::Sender => self.full_source += 1,
-            Shortage::Key => self.full_key += 1,
-            Shortage::Store => self.full_store += 1,
+impl EvictionStats {
+    pub(crate) const fn note_refused(&mut self, limit: LimitReached) {
+        match limit {
+            LimitReached::Own => self.full_own += 1,
+            LimitReached::Sender => self.full_source += 1,
+            LimitReached::Key => self.full_key += 1,
+            LimitReached::Store => self.full_store += 1,
         }
     }
 
-    pub(crate) const fn note_leaver(&mut self, of_the_same_key: bool) {
-        match of_the_same_key {
+    pub(crate) const fn note_evicted(&mut self, for_the_same_key: bool) {
+        match for_the_same_key {
             true => self.displaced += 1,
             false => self.evicted += 1,
         }

@@ -1,14 +1,14 @@
-//! The default backend: one file of the embedded database [redb](https://docs.rs/redb).
+//! The default backend: a file of the embedded database [redb](https://docs.rs/redb).
 //!
-//! - **A commit is one transaction.** `quick_repair` is on: after a kill the file opens in milliseconds whatever its
-//!   size, and for that redb syncs the file twice in each commit, once for the pages and once for the header.
-//! - **Readers** share the tables of the last commit and never wait for a writer.
-//! - **The file is locked** while it is open. A file that is not ours, or of another format, is left as it is. A new
-//!   one is made under another name and renamed, so a crash while making it leaves nothing half made behind.
-//! - **Sizes.** A record that does not fit into a page of 4 KiB has pages of its own, rounded up to a power of two: a
-//!   record of 60 KiB takes 64 KiB, and one of 64 KiB and a bit takes 128 KiB. Split larger things below 64,000 bytes.
-//! - **I/O errors end with their cause.** redb refuses everything after one until the file is opened again. The next call
-//!   does that, so records can be read while the disk is full.
+//! - **Commits** are transactions with `quick_repair`, so that a file of any size opens within milliseconds after a
+//!   kill. Each commit therefore syncs the file twice, first the pages and then the header.
+//! - **Readers** share the tables of the last commit, and never wait for a writer.
+//! - **The file** is locked while it is open. Files of other programs or formats are not changed. A new file is created
+//!   under another name and then linked, so that a crash leaves no incomplete file behind.
+//! - **Sizes**: a record that does not fit into a page of 4 KiB takes pages of its own, rounded up to a power of two.
+//!   One of 60 KiB takes 64 KiB, and one slightly larger than 64 KiB takes 128 KiB.
+//! - **I/O errors**: redb refuses all operations after one until the file is opened again. The next call does that, so
+//!   records can be read while the disk is full.
 
 use std::fmt;
 use std::io;
@@ -26,19 +26,19 @@ use bytes::Bytes;
 
 use crate::{Backend, Change, Order, StoreError, Table};
 
-/// The format that this version writes, and the only one that it reads.
-pub const FORMAT: u64 = 5;
+/// The version of the file format. Files of other versions are not opened.
+pub const FORMAT: u64 = 6;
 
 const ABOUT: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
 pub struct RedbConfig {
-    /// Memory for pages of the file in bytes. Default 16 MiB: it fills as pages are used, and holds the upper levels of
-    /// all trees at the default limits. Many stores in one process want less; redb's own default is 1 GiB.
+    /// Size of the page cache in bytes. Default 16 MiB, which holds the upper levels of all trees at the default
+    /// limits.
     pub cache_bytes: usize,
-    /// Check every page's checksum on opening. Default false: it reads the whole file, which is seconds for a full one.
-    /// Turn it on for a disk that is under suspicion.
+    /// Verify the checksums of all pages on opening. Default false, as it reads the whole file, which takes seconds at
+    /// the default limits.
     pub check_on_open: bool,
 }
 
@@ -51,31 +51,31 @@ impl Default for RedbConfig {
     }
 }
 
-/// A file of records.
+/// Records in a file.
 pub struct RedbBackend {
     open: Open,
     /// `None` while the file cannot be opened.
     database: Mutex<Option<Database>>,
-    /// The tables as the last commit left them.
+    /// The tables as of the last commit.
     committed: RwLock<Option<Arc<Tables>>>,
-    /// Whether redb has met an I/O error since the file was opened.
+    /// Whether an I/O error occurred since the file was opened.
     has_failed: AtomicBool,
 }
 
-/// Opens the file, at first and after each I/O error.
+/// Opens the file; called again after each I/O error.
 type Open = Box<dyn Fn() -> Result<Database, StoreError> + Send + Sync>;
 
 /// In the order of [`Table::ALL`].
 type Tables = [ReadOnlyTable<&'static [u8], &'static [u8]>; Table::ALL.len()];
 
 impl RedbBackend {
-    /// Opens a file of records, or makes it. The folder must be there.
+    /// Opens a file of records, or creates it in an existing directory.
     ///
     /// # Errors
-    /// [`StoreError::Locked`], [`StoreError::Foreign`] and [`StoreError::Format`] say why a file is not opened, and
-    /// leave it as it is; [`StoreError::Corrupt`] and [`StoreError::Io`] speak for themselves.
+    /// [`StoreError::Locked`], [`StoreError::Foreign`], [`StoreError::Format`], [`StoreError::Corrupt`] and
+    /// [`StoreError::Io`].
     pub fn open(path: impl AsRef<Path>, config: &RedbConfig) -> Result<Self, StoreError> {
-        /// One at a time in a process: while one looks at a file, another one must not take that for its being in use.
+        /// Serializes calls in this process: the check of the format below locks the file for a moment.
         static OPENING: Mutex<()> = Mutex::new(());
         let _opening = OPENING.lock().unwrap_or_else(PoisonError::into_inner);
         let path = path.as_ref().to_owned();
@@ -90,8 +90,8 @@ impl RedbBackend {
                 .set_check_integrity_on_open(config.check_on_open);
             builder
         };
-        // Opening for writing writes, even in a database that turns out not to be ours; so look first, if it can be
-        // looked at: one that was not closed cannot, and is repaired whoever's it is.
+        // Opening a database for writing changes it, so check the format first. This fails for a database that was not
+        // closed, which is repaired below even if another program made it.
         guarded(|| match builder().open_read_only(&path) {
             Ok(database) => check_format(&database, &path),
             Err(_) => Ok(()),
@@ -117,12 +117,12 @@ impl RedbBackend {
         })
     }
 
-    /// Opens the file again after an I/O error, which takes milliseconds whatever its size. Readers wait for it.
+    /// Opens the file again after an I/O error, while readers wait. Takes milliseconds for a file of any size.
     fn reopen(&self) -> Result<(), StoreError> {
         let mut database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
         let mut committed = self.committed.write().unwrap_or_else(PoisonError::into_inner);
         if self.has_failed.load(Ordering::Relaxed) {
-            // It is locked as long as it is open.
+            // Close it first, as it is locked while it is open.
             (*committed, *database) = (None, None);
             let opened = guarded(|| (self.open)())?;
             *committed = Some(guarded(|| tables_of(&opened))?);
@@ -132,7 +132,7 @@ impl RedbBackend {
         Ok(())
     }
 
-    /// Works with the open file, and notes if redb will refuse all that comes after it.
+    /// Runs an operation. After an I/O error, the next call opens the file again.
     fn attempt<T>(&self, work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
         if self.has_failed.load(Ordering::Relaxed) {
             self.reopen()?;
@@ -158,7 +158,7 @@ impl RedbBackend {
             work(&committed.ok_or(StoreError::Closed)?[table as usize])
         };
         match self.attempt(read) {
-            // Of another call, or the file was opened again meanwhile.
+            // Another call failed, or opened the file again meanwhile.
             Err(StoreError::Io(_) | StoreError::Closed) => self.attempt(read),
             done => done,
         }
@@ -246,7 +246,7 @@ fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
     Ok(transaction)
 }
 
-/// Makes the empty tables.
+/// Creates empty tables.
 fn initialise(database: &Database) -> Result<(), StoreError> {
     let transaction = begin(database)?;
     let mut about = transaction.open_table(ABOUT).map_err(fault)?;
@@ -258,7 +258,7 @@ fn initialise(database: &Database) -> Result<(), StoreError> {
     transaction.commit().map_err(fault)
 }
 
-/// Whether the database is ours.
+/// Fails unless the database is a record store of this format.
 fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
     let path = path.to_owned();
     match format_of(database)? {
@@ -272,7 +272,7 @@ fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), Sto
     }
 }
 
-/// What the file says of itself; `None` if it is not ours.
+/// The format version of a record store; `None` for another database.
 fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, StoreError> {
     let transaction = database.begin_read().map_err(fault)?;
     match transaction.open_table(ABOUT) {
@@ -282,11 +282,11 @@ fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, StoreError
     }
 }
 
-/// Makes an empty store beside `path` and moves it there once it is whole. Whoever comes second leaves the first's.
+/// Creates an empty store under a temporary name, and moves it to `path` unless another process has created one there.
 fn create(path: &Path) -> Result<(), StoreError> {
-    static MADE: AtomicU64 = AtomicU64::new(0);
+    static CREATED: AtomicU64 = AtomicU64::new(0);
     let mut unfinished = path.as_os_str().to_owned();
-    let number = MADE.fetch_add(1, Ordering::Relaxed);
+    let number = CREATED.fetch_add(1, Ordering::Relaxed);
     unfinished.push(format!(".{}-{number}.new", std::process::id()));
     let unfinished = PathBuf::from(unfinished);
     match std::fs::remove_file(&unfinished) {
@@ -299,12 +299,12 @@ fn create(path: &Path) -> Result<(), StoreError> {
         .map_err(|error| cannot_open(&unfinished, error))?;
     initialise(&database)?;
     drop(database);
-    // A link, unlike a rename, never replaces a store that somebody else just made. Some file systems have no links.
+    // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard links.
     match std::fs::hard_link(&unfinished, path) {
         Err(_) if is_absent(path) => std::fs::rename(&unfinished, path)?,
         _ => std::fs::remove_file(&unfinished)?,
     }
-    sync_folder_of(path)
+    sync_directory_of(path)
 }
 
 fn is_absent(path: &Path) -> bool {
@@ -314,14 +314,14 @@ fn is_absent(path: &Path) -> bool {
     }
 }
 
-/// A new name is durable when its folder is.
-fn sync_folder_of(path: &Path) -> Result<(), StoreError> {
-    let folder = match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+/// Makes the name of a new file durable.
+fn sync_directory_of(path: &Path) -> Result<(), StoreError> {
+    let directory = match path.parent() {
+        Some(directory) if !directory.as_os_str().is_empty() => directory,
         _ => Path::new("."),
     };
     if cfg!(unix) {
-        std::fs::File::open(folder)?.sync_all()?;
+        std::fs::File::open(directory)?.sync_all()?;
     }
     Ok(())
 }
@@ -337,19 +337,19 @@ fn cannot_open(path: &Path, error: DatabaseError) -> StoreError {
     }
 }
 
-/// Work in redb, which panics where a damaged page makes no sense to it. A damaged file must not end the node.
+/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not end the node.
 ///
-/// What a panic leaves behind is sound: our own state changes only after redb has answered, and redb refuses what a
-/// panic of its own has poisoned.
+/// This is unwind-safe: the state of this module changes only after redb has returned, and redb refuses operations on
+/// locks that a panic has poisoned.
 fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Corrupt {
-            what: "the database makes no sense of its own pages".to_owned(),
+            what: "redb cannot read its pages".to_owned(),
         })
     })
 }
 
-/// The error of any operation of redb, in our words.
+/// Converts an error of redb.
 fn fault(error: impl Into<::redb::Error>) -> StoreError {
     match error.into() {
         ::redb::Error::Io(error) => StoreError::Io(error),
@@ -364,19 +364,19 @@ fn fault(error: impl Into<::redb::Error>) -> StoreError {
 mod tests {
     use ::redb::StorageBackend;
     use ::redb::backends::InMemoryBackend;
-    use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, Source, UnixTime, Verdict};
+    use kad_core::{Duration, NetworkId, Parameters, Prefix, Record, Rules, UnixTime, Verdict};
 
     use super::*;
     use crate::{Limits, Put, Scan, Store};
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-    /// A disk that outlives the databases on it and can be made to fail.
+    /// A disk that can fail, and survives the databases on it.
     #[derive(Debug, Clone, Default)]
     struct Disk {
         blocks: Arc<InMemoryBackend>,
         is_broken: Arc<AtomicBool>,
-        /// Takes no new pages, and still lets the header be written in its place.
+        /// Refuses new pages, but allows to overwrite the header.
         is_full: Arc<AtomicBool>,
         is_unreadable: Arc<AtomicBool>,
     }
@@ -393,7 +393,7 @@ mod tests {
             self.is_broken.store(false, Ordering::SeqCst);
             let disk = self.clone();
             let open = move || {
-                // Without a cache each read is one of the disk.
+                // Without a cache, every read reaches the disk.
                 let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
                 let database = database.map_err(fault)?;
                 if format_of(&database)?.is_none() {
@@ -444,14 +444,7 @@ mod tests {
 
     fn put(store: &mut Store, number: u64) -> Result<Verdict, StoreError> {
         let record = record(number);
-        store.put(Put {
-            record: &record,
-            expected: None,
-            due: NOW,
-            own: false,
-            source: Source::UNKNOWN,
-            sender: None,
-        })
+        store.put(Put::new(&record, NOW))
     }
 
     fn holds(store: &Store, number: u64) -> bool {
@@ -459,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_full_for_a_moment_is_read_meanwhile_and_written_after_it() {
+    fn a_full_disk_can_be_read_and_is_written_again_once_it_has_space() {
         let disk = Disk::default();
         let mut store = disk.store();
         let reader = store.reader();
@@ -470,7 +463,7 @@ mod tests {
             put(&mut store, number).unwrap();
             let error = store.flush().unwrap_err();
             assert!(matches!(error, StoreError::Io(_)), "{error:?}");
-            assert!(store.check().is_err(), "there is still no room");
+            assert!(store.check().is_err(), "the disk is still full");
             assert!(reader.get(&record(1).slot()).unwrap().is_some(), "{number}");
             assert!(
                 reader.get(&record(number).slot()).unwrap().is_none(),
@@ -487,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_failed_once_does_not_end_the_store() {
+    fn a_store_works_again_after_a_failed_read() {
         let disk = Disk::default();
         let mut store = disk.store();
         for number in 0..100 {
@@ -500,14 +493,14 @@ mod tests {
         let failed = (0..100).filter(|&number| reader.get(&record(number).slot()).is_err());
         assert!(failed.count() > 0);
         disk.is_unreadable.store(false, Ordering::SeqCst);
-        // What waits for the flush is not lost with the file that it was begun on.
+        // Changes that wait for a flush survive the reopening of the file.
         store.flush().unwrap();
         assert!(holds(&store, 200) && holds(&store, 7));
         assert_eq!(store.usage().records, 101);
     }
 
     #[test]
-    fn a_failed_flush_refuses_its_batch_and_keeps_the_one_before() {
+    fn a_failed_flush_drops_its_changes_and_keeps_earlier_ones() {
         let disk = Disk::default();
         let mut store = disk.store();
         put(&mut store, 1).unwrap();
@@ -517,7 +510,7 @@ mod tests {
         store.remove(&record(1).slot()).unwrap();
         disk.is_broken.store(true, Ordering::SeqCst);
         assert!(store.flush().is_err());
-        assert_eq!(store.usage(), usage, "what could not be flushed is not counted");
+        assert_eq!(store.usage(), usage, "dropped changes are not counted");
         assert!(store.flush().is_err(), "the file cannot be opened again");
         disk.is_broken.store(false, Ordering::SeqCst);
         store.flush().unwrap();
@@ -528,6 +521,6 @@ mod tests {
         assert_eq!(store.usage(), usage);
         put(&mut store, 3).unwrap();
         store.flush().unwrap();
-        assert!(holds(&store, 3), "a disk that is well again can be written");
+        assert!(holds(&store, 3), "a repaired disk can be written");
     }
 }

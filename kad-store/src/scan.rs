@@ -1,10 +1,9 @@
-//! Paging through a store in the order of the slots, or through those of its records that are due.
+//! Reads the records of a store page by page in the order of their slots, all of them or only those that are due.
 //!
-//! The position is a slot, so a page never depends on what a writer did to earlier ones. The price: the due index is
-//! sorted by time, and a page wants slots. `Scan::choose` therefore walks both ways in step, along the slots (keeping
-//! those that are due) and along the due index (keeping the first by slot), and takes the answer of whichever ends
-//! first. If d of n records are due, spread evenly, a page of p costs about min(d, p·n/d) steps: never more than
-//! √(p·n), and nothing at all if nothing is due.
+//! The position of a page is a slot, so it stays valid while the store is written. The index of due records, however,
+//! is sorted by time. So `Scan::choose` reads the slots and the index alternately, and stops as soon as either has the
+//! answer: the slots when enough of them were due, the index at its end. If d of n records are due, spread evenly, a
+//! page of p records takes about min(d, p·n/d) steps, which is at most √(p·n).
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -13,54 +12,54 @@ use kad_core::{Key, Kind, NodeId, Slot, UnixTime};
 
 use crate::{StoreError, StoredRecord};
 
-/// The most records of one page; with less than 100 bytes of position each, more would only make answers late.
+/// The most records of a page. Larger pages would hardly be faster, and delay other readers of the database.
 pub const MAX_PAGE_RECORDS: usize = 1024;
 
-/// A page ends with the record that brings it to so many bytes: 64 of the largest values.
+/// A page ends with the record that reaches this many bytes, which is 64 of the largest values.
 pub const MAX_PAGE_BYTES: usize = 4 << 20;
 
-/// Which records to read: those from `first` to `last`, both included.
+/// Selects records from slot `first` to slot `last`, both included.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Scan {
     /// The first slot.
     pub first: Slot,
-    /// The last slot. Before `first`, nothing matches.
+    /// The last slot. If it is before `first`, nothing matches.
     pub last: Slot,
-    /// Go on behind this slot: [`Page::next`] of the page before.
+    /// Start after this slot: [`Page::next`] of the previous page.
     pub after: Option<Slot>,
-    /// Only records that are due at this time or before.
+    /// Only records that are due at this time or earlier.
     pub due_by: Option<UnixTime>,
-    /// With [`due_by`](Self::due_by): records that are due at this time or later count as due as well. A clock that was
-    /// ahead has dated them.
+    /// With [`due_by`](Self::due_by): also records that are due at this time or later, because the clock was wrong when
+    /// they were written.
     pub or_from: Option<UnixTime>,
-    /// Only the node's own records.
+    /// Only own records.
     pub own: bool,
-    /// The most records of the page; 0 counts as 1, and no page has more than [`MAX_PAGE_RECORDS`].
+    /// The most records of the page, from 1 to [`MAX_PAGE_RECORDS`]; other values are clamped.
     pub limit: usize,
 }
 
-/// An answer to a [`Scan`].
+/// The result of a [`Scan`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// The records, in the order of their slots. May be empty although there are more.
+    /// The records, in the order of their slots. May be empty even if there are more pages.
     pub records: Vec<StoredRecord>,
-    /// Slots between them whose records are damaged: [`Store::discard`](crate::Store::discard) them.
+    /// The slots of damaged records: remove them with [`Store::discard`](crate::Store::discard).
     pub damaged: Vec<Slot>,
-    /// Where to go on: the [`Scan::after`] of the next page. `None` says that the scan is at its end.
+    /// [`Scan::after`] for the next page; `None` after the last page.
     pub next: Option<Slot>,
 }
 
 const FIRST: NodeId = NodeId::from_limbs([0; 4]);
 const LAST: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 
-/// No slot is before this one.
+/// The smallest slot.
 pub(crate) const FIRST_SLOT: Slot = slot(Key::from_limbs([0; 4]), Kind::Immutable, FIRST);
 
-/// No slot is behind this one.
+/// The greatest slot.
 pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), Kind::Provider, LAST);
 
 impl Scan {
-    /// Everything.
+    /// All records.
     #[must_use]
     pub const fn all(limit: usize) -> Self {
         Self::keys(Key::from_limbs([0; 4]), Key::from_limbs([u64::MAX; 4]), limit)
@@ -80,50 +79,46 @@ impl Scan {
         }
     }
 
-    /// The records of one kind under one key: the providers of the key, behind `after_provider` if that is given, or
-    /// the one record that the other kinds can have.
+    /// The records of one kind under one key: its providers after `after_provider`, or the only record of another kind.
     #[must_use]
     pub fn slots_of(key: Key, kind: Kind, after_provider: Option<NodeId>, limit: usize) -> Self {
         Self {
             first: slot(key, kind, FIRST),
             last: slot(key, kind, LAST),
             after: after_provider.map(|provider| slot(key, kind, provider)),
-            due_by: None,
-            or_from: None,
-            own: false,
-            limit,
+            ..Self::keys(key, key, limit)
         }
     }
 
-    /// The same, but only what is due at `time` or before.
+    /// Sets [`due_by`](Self::due_by).
     #[must_use]
     pub const fn due_by(mut self, time: UnixTime) -> Self {
         self.due_by = Some(time);
         self
     }
 
-    /// The same, with what is due at `time` or later.
+    /// Sets [`or_from`](Self::or_from).
     #[must_use]
     pub const fn or_from(mut self, time: UnixTime) -> Self {
         self.or_from = Some(time);
         self
     }
 
-    /// The same, but only the node's own records.
+    /// Selects only own records.
     #[must_use]
     pub const fn own(mut self) -> Self {
         self.own = true;
         self
     }
 
-    /// The same, from behind a slot.
+    /// Sets [`after`](Self::after).
     #[must_use]
     pub const fn after(mut self, slot: Slot) -> Self {
         self.after = Some(slot);
         self
     }
 
-    /// Where the page begins, or `None` if nothing can match.
+    /// The first slot of the page; `None` if nothing can match.
     pub(crate) fn start(&self) -> Option<Bound<&Slot>> {
         match &self.after {
             Some(after) if *after >= self.first => (*after < self.last).then_some(Bound::Excluded(after)),
@@ -136,10 +131,10 @@ impl Scan {
         self.limit.clamp(1, MAX_PAGE_RECORDS)
     }
 
-    /// The slots of a page of due records and, if there are more, one behind it.
+    /// Returns the slots of a page of due records, and the one after it if there are more.
     ///
-    /// `by_slot` gives the slots of the range with their due times, in order; `by_due` gives all slots that are due, in
-    /// any order.
+    /// `by_slot` yields the slots of the range with their due times, in order; `by_due` yields all due slots, in any
+    /// order.
     pub(crate) fn choose(
         &self,
         mut by_slot: impl Iterator<Item = Result<(Slot, UnixTime), StoreError>>,
@@ -152,26 +147,26 @@ impl Scan {
         let is_within = |slot: &Slot| {
             self.first <= *slot && *slot <= self.last && self.after.is_none_or(|after| *slot > after)
         };
-        let mut along_slots = Vec::new();
-        let mut along_due = BTreeSet::new();
+        let mut found_by_slot = Vec::new();
+        let mut found_by_due = BTreeSet::new();
         loop {
             match by_due.next().transpose()? {
                 Some(slot) if is_within(&slot) => {
-                    along_due.insert(slot);
-                    if along_due.len() > enough {
-                        along_due.pop_last();
+                    found_by_due.insert(slot);
+                    if found_by_due.len() > enough {
+                        found_by_due.pop_last();
                     }
                 }
                 Some(_) => {}
-                None => return Ok(along_due.into_iter().collect()),
+                None => return Ok(found_by_due.into_iter().collect()),
             }
             match by_slot.next().transpose()? {
-                Some((slot, due)) if is_due(due) => along_slots.push(slot),
+                Some((slot, due)) if is_due(due) => found_by_slot.push(slot),
                 Some(_) => {}
-                None => return Ok(along_slots),
+                None => return Ok(found_by_slot),
             }
-            if along_slots.len() == enough {
-                return Ok(along_slots);
+            if found_by_slot.len() == enough {
+                return Ok(found_by_slot);
             }
         }
     }
@@ -189,7 +184,7 @@ mod tests {
         slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, FIRST)
     }
 
-    /// Slots 0..n of which those that `due` names are due; counts the steps of both walks together.
+    /// Chooses from the slots 0..n, of which `due` selects the due ones. Also returns the number of steps.
     fn chosen(n: u64, due: impl Fn(u64) -> bool + Copy, scan: Scan) -> (Vec<Slot>, usize) {
         let steps = std::cell::Cell::new(0);
         let count = || steps.set(steps.get() + 1);
@@ -209,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_due_records_costs_less_than_the_root_says() {
+    fn a_page_of_due_records_takes_at_most_the_stated_number_of_steps() {
         let scan = Scan::all(10).due_by(UnixTime::from_secs(50));
         for spacing in [1, 10, 100, 1000, 10_000] {
             let (page, steps) = chosen(100_000, |i| i % spacing == 0, scan);
@@ -217,7 +212,7 @@ mod tests {
                 page[..10],
                 (0..10).map(|i| numbered(i * spacing)).collect::<Vec<_>>()
             );
-            // Twice the root of 11 records (one more is looked for) times 100,000 held.
+            // Twice √(11 · 100,000): a page of 10 records looks for one more.
             assert!(steps <= 2 * 1100, "{steps} steps with one due in {spacing}");
         }
         let (page, steps) = chosen(100_000, |_| false, scan);
@@ -226,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn both_walks_choose_the_same_slots() {
+    fn both_ways_to_find_due_records_choose_the_same_slots() {
         for spacing in [1, 2, 3, 7, 50, 99, 100] {
             let due = |i| i % spacing == 0;
             let mut scan = Scan::all(4).due_by(UnixTime::from_secs(50));
@@ -247,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_that_cross_match_nothing() {
+    fn a_range_that_ends_before_its_start_matches_nothing() {
         let (low, high) = (numbered(1).key, numbered(2).key);
         assert_eq!(Scan::keys(high, low, 1).start(), None);
         let whole = Scan::keys(low, high, 1);

@@ -1,9 +1,7 @@
-//! The writing half of a store: which records it keeps, whatever the backend.
+//! The writer of a store, which applies the rules for versions, limits and expiry above any backend.
 //!
-//! Writes wait in memory until [`Store::flush`] commits them, so that records which arrive together share one commit. A
-//! put is judged against what is committed and what waits.
-//!
-//! What fits is decided in `eviction.rs`, and which provider leaves a full key in `providers.rs`.
+//! Writes stay in memory until [`Store::flush`] commits them, so that records that arrive together share one commit.
+//! Later writes see them at once.
 
 mod eviction;
 mod providers;
@@ -27,60 +25,64 @@ use crate::record::is_pinned;
 use crate::scan::{FIRST_SLOT, LAST_SLOT};
 use crate::tables::{Held, Tables};
 use crate::{
-    Backend, Change, Entry, Index, Limits, MemoryBackend, Order, Put, Reader, StoreError, Table, Tally, Usage,
+    Backend, Change, Entry, EvictionStats, Index, Limits, MemoryBackend, Order, Put, Reader, StoreError,
+    Table, Usage,
 };
 
-/// The most slots that may change between two flushes: sixty-four times what a busy node drains into one batch.
+/// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
+/// together.
 pub const MAX_BATCH_SLOTS: usize = 65_536;
 
-/// The most bytes of records that may wait for a flush: 64 MiB, a thousand of the largest records.
+/// The most bytes of records that may wait for a flush: 64 MiB, or a thousand of the largest records.
 pub const MAX_BATCH_BYTES: usize = 64 << 20;
 
-/// Bytes that [`Store::check`] writes: fifteen of the largest records, so that a disk with space for one or two more does
-/// not work and fail in turns.
-const CHECKED: usize = 1_000_000;
+/// Bytes that [`Store::check`] writes: 15 of the largest records, so that a store does not recover and fail again on a
+/// disk with space for one or two.
+const CHECK_BYTES: usize = 1_000_000;
 
-/// The records that a node holds, in a [`Backend`] of your choice.
+/// The records of a node in a [`Backend`].
 ///
-/// One thread writes: a node gives the store a thread of its own, applies the writes that wait, flushes once and only
-/// then answers. Any number of threads read beside it, with [`reader`](Self::reader).
+/// One thread writes. It should apply all waiting writes, flush once, and then acknowledge them. Any number of threads
+/// read with a [`reader`](Self::reader) meanwhile.
 ///
 /// # Expiry
-/// The store has no clock. An expired record is held, counts, and takes part in the order of versions until
-/// [`expire`](Self::expire) removes it, so call that regularly.
+/// The store has no clock: an expired record counts, and supersedes older versions, until [`expire`](Self::expire)
+/// removes it. Call that regularly.
 ///
-/// Own immutable values never expire. Their expiry is only when the copies of others end, and the node sets a new one
-/// each time that it publishes them: a node that was off for longer than that still has what it was asked to keep.
+/// Own immutable values never expire, so that a node still has them after it was off for longer than their lifetime.
+/// Their expiry is that of the copies on other nodes, and changes whenever the node republishes them.
 pub struct Store {
     tables: Tables,
     shared: Arc<Shared>,
     judge: Judge,
     limits: Limits,
-    /// What is held, with the changes.
+    /// Includes the changes since the last flush.
     totals: Totals,
-    tally: Tally,
+    eviction_stats: EvictionStats,
+    /// The slots that were changed since the last flush.
     changes: BTreeMap<Slot, Changed>,
-    /// The records among the changes that expire, by expiry.
+    /// The records in `changes` that expire, by expiry.
     by_expiry: BTreeSet<(UnixTime, Slot)>,
-    /// Bytes of the records among the changes.
+    /// Bytes of the records in `changes`.
     bytes: usize,
-    /// Slots of a commit that failed, with what was there before. Whether they have changed is found out before the next
-    /// operation.
+    /// Slots of a failed commit with their previous metadata. The next operation reads from the backend whether they
+    /// have changed.
     uncertain: BTreeMap<Slot, Option<Entry>>,
 }
 
 #[doc(hidden)]
-/// Decides what becomes of a new record, given what is held and the version that is expected.
+/// A replacement for [`judge`], for tests with nodes that break the rules. It receives the stored record, the new one
+/// and the expected version.
 pub type Judge = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
 /// A slot that was changed since the last flush.
 #[derive(Debug)]
 struct Changed {
-    /// What the last flush left there.
+    /// The metadata as of the last flush.
     before: Option<Entry>,
-    /// What is there now; `None` if it was removed.
+    /// The current record; `None` if it was removed.
     after: Option<(Entry, RawRecord)>,
-    /// Whether the body has changed, too.
+    /// Whether the bytes of the record have changed too.
     is_rewritten: bool,
 }
 
@@ -91,14 +93,14 @@ impl Changed {
 }
 
 impl Store {
-    /// Opens the store in a backend. Reads what is known of each record, and no record.
+    /// Opens the store in a backend. Reads the metadata of all records, but no record.
     ///
     /// # Errors
-    /// Those of the backend.
+    /// Errors of the backend.
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
         let (mut index, mut totals) = (Index::default(), Totals::new(limits.around));
-        for held in tables.walk(
+        for held in tables.entries_in(
             Bound::Included(&FIRST_SLOT),
             &LAST_SLOT,
             Order::Ascending,
@@ -118,7 +120,7 @@ impl Store {
             judge: Arc::new(judge),
             limits,
             totals,
-            tally: Tally::default(),
+            eviction_stats: EvictionStats::default(),
             changes: BTreeMap::new(),
             by_expiry: BTreeSet::new(),
             bytes: 0,
@@ -132,7 +134,7 @@ impl Store {
         Self::open(MemoryBackend::default(), limits).expect("memory can be read")
     }
 
-    /// Another rule than [`judge`]: for tests of networks in which some nodes do not keep the rules.
+    /// Replaces [`judge`] by another rule.
     #[doc(hidden)]
     #[must_use]
     pub fn judged_by(mut self, judge: Judge) -> Self {
@@ -140,80 +142,71 @@ impl Store {
         self
     }
 
-    /// Keeps a record if [`judge`] and the [`Limits`] allow it.
+    /// Stores a record if [`judge`] and the [`Limits`] allow it. Later puts see it at once, readers after the next
+    /// flush.
     ///
-    /// Later puts see it at once, readers after the next flush. What the verdict does to the slot:
-    ///
-    /// | verdict | bytes | expiry | due | own | source |
+    /// | verdict | bytes | expiry | due | own lifetime | source |
     /// |---|---|---|---|---|---|
-    /// | `Stored` | the new ones | the new one | from the put* | once own, always own | from the put**, none of own ones |
-    /// | `Unchanged` | as they were | the longer one | from the put* | once own, always own | from the put**, none of own ones |
-    /// | `Full`, `Stale`, `Conflict` | as they were | as it was | as it was | as it was | as it was |
+    /// | `Stored` | new | new | new (1) | the longer one | new (2) |
+    /// | `Unchanged` | old | the later one | new (1) | the longer one | new (2) |
+    /// | `Full`, `Stale`, `Conflict` | old | old | old | old | old |
     ///
-    /// * A put of others never moves the due time of an own record to later: its owner has to see it in time to renew
-    ///   it.
+    /// 1. A put of another node's copy never delays an own record, which has to be renewed in time.
+    /// 2. Own records have no source. The old source stays if the put has none, if the new one has reached its limits,
+    ///    or if the bytes are the same and the sender is not their author. Otherwise peers could claim the records of
+    ///    others by sending copies, and then evict them with more records of their own.
     ///
-    /// ** As it was if the put has no source, if its source has reached its limits, or if the bytes are those that are
-    /// held and the sender is not their author. A peer that hands on what others announce would else count it for
-    /// itself, and push it out with more of the same.
-    ///
-    /// `Full` is said only of records that would have been stored, or become own. A record that replaces another one is
-    /// let in if it is no larger, even when the store is (over-)full.
-    ///
-    /// # When the store is full
-    /// - Own records are counted apart. They compete with no others and are never evicted.
-    /// - A sender that has reached its limit is answered `Full`.
-    /// - At a key that has all the providers it may have, withdrawals leave first. Then the places are shared evenly
-    ///   among senders, and within a sender the providers nearest to the key stay: so either one leaves or the newcomer
-    ///   is answered `Full`.
-    /// - In a store that is full in all the address group that holds most gives way: of its largest sender the record
-    ///   farthest from [`Limits::around`] is evicted, of one key what ends first, at most [`MAX_EVICTED`] for one put.
-    ///   If that group holds no more than the newcomer's would, only what is farther than the newcomer is evicted. If
-    ///   that is not enough, it is answered `Full`, and nothing is evicted.
-    /// - A store that holds more than lowered limits allow takes what is nearer all the same, and holds no more after
-    ///   it.
+    /// # When a limit is reached
+    /// - Own records have separate limits, and are never evicted.
+    /// - A record from a sender beyond its limit is refused with `Full`.
+    /// - A key with the maximum number of providers evicts a withdrawal, or else a provider of the sender that has the
+    ///   most there; if that is the new record, it is refused.
+    /// - A full store evicts up to [`MAX_EVICTED`] records from the address group with the largest share, those
+    ///   farthest from [`Limits::around`] first. If the group of the new record has the largest share, only farther
+    ///   records are evicted. If that does not suffice, the new record is refused, and nothing is evicted.
+    /// - A record that replaces a larger one, or one of the same size, is always accepted.
     ///
     /// # Errors
-    /// [`StoreError::BatchFull`] asks for a flush; others come from reading what is held. The slot is as it was.
+    /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
         let slot = put.record.slot();
         let held = self.held(&slot)?;
         let held_raw = held.as_ref().and_then(|held| held.raw.as_ref());
         let verdict = (self.judge)(held_raw, put.record, put.expected);
-        let was_own = held.as_ref().is_some_and(|held| held.entry.own);
-        let own = put.own || was_own;
-        let mut leaving = Vec::new();
-        if verdict == Verdict::Stored || (verdict == Verdict::Unchanged && own != was_own) {
-            match self.make_room(&put, held.as_ref(), own)? {
-                Ok(victims) => leaving = victims,
-                Err(shortage) => {
-                    self.tally.note(shortage);
+        let held_own = held.as_ref().and_then(|held| held.entry.own);
+        let own = put.own.max(held_own);
+        let mut victims = Vec::new();
+        if verdict == Verdict::Stored
+            || (verdict == Verdict::Unchanged && own.is_some() != held_own.is_some())
+        {
+            match self.victims_for(&put, held.as_ref(), own.is_some())? {
+                Ok(found) => victims = found,
+                Err(limit) => {
+                    self.eviction_stats.note_refused(limit);
                     return Ok(Verdict::Full);
                 }
             }
         }
-        let (raw, is_rewritten) = match (verdict, held_raw) {
-            (Verdict::Stored, Some(held)) if held.as_bytes() == put.record.as_bytes() => {
-                (with_expiry(held.as_bytes().clone(), put.record.expiry())?, false)
-            }
-            (Verdict::Stored, _) => (own_copy(put.record)?, true),
-            (Verdict::Unchanged, Some(held)) => (held.clone(), false),
+        let raw = match (verdict, held_raw) {
+            (Verdict::Stored, _) => copy_of(put.record)?,
+            (Verdict::Unchanged, Some(held)) => held.clone(),
             _ => return Ok(verdict),
         };
-        // Or peers that hand on an own record would put off for ever the hour in which it is renewed.
+        let is_rewritten = held_raw.is_none_or(|held| held.as_bytes() != raw.as_bytes());
+        // Otherwise peers that send copies of an own record could delay its renewal for ever.
         let due = match &held {
-            Some(held) if was_own && !put.own => held.entry.due.min(put.due),
+            Some(held) if held_own.is_some() && put.own.is_none() => held.entry.due.min(put.due),
             _ => put.due,
         };
         let source = match own {
-            true => Source::UNKNOWN,
-            false => self.sender(&put, held.as_ref()),
+            Some(_) => Source::UNKNOWN,
+            None => self.sender(&put, held.as_ref()),
         };
         let before = held.map(|held| held.entry);
-        let is_news = |held: Entry| {
+        let differs = |held: Entry| {
             verdict == Verdict::Stored || (held.due, held.own, held.source) != (due, own, source)
         };
-        if before.is_none_or(is_news) {
+        if before.is_none_or(differs) {
             let entry = Entry {
                 expiry: raw.expiry(),
                 due,
@@ -226,12 +219,12 @@ impl Store {
                     .map_or_else(|| raw.mark(), |held| held.mark),
                 source,
             };
-            self.keep(slot, (entry, raw), before, is_rewritten, leaving)?;
+            self.insert(slot, (entry, raw), before, is_rewritten, victims)?;
         }
         Ok(verdict)
     }
 
-    /// Removes a record without a trace: an older version may come back. Says whether there was one.
+    /// Removes a record; returns false if there was none. Leaves no tombstone, so older versions can be stored again.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -240,12 +233,12 @@ impl Store {
             return Ok(false);
         };
         self.check_batch([slot], 0)?;
-        self.drop_slot(*slot, held.entry);
+        self.delete(*slot, held.entry);
         Ok(true)
     }
 
-    /// Removes a record if it is damaged: [`Reader::get`] answers [`StoreError::Corrupt`] there. The node's next
-    /// comparison with its neighbours then fetches it again. Says whether it was removed.
+    /// Removes a record if it is damaged, so that [`Reader::get`] fails with [`StoreError::Corrupt`]; returns whether
+    /// it was. The next comparison with other nodes then restores it.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -256,8 +249,8 @@ impl Store {
         }
     }
 
-    /// Removes at most `limit` records whose expiry is not after `now`, except own immutable values, those that ended
-    /// first before others, and says how many. The cost is that of what is removed.
+    /// Removes up to `limit` expired records, those that expired first before others, and returns their number. Own
+    /// immutable values stay. The cost depends only on the number of removed records.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
@@ -265,12 +258,12 @@ impl Store {
         self.resolve()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),
-            places => limit.min(places),
+            left => limit.min(left),
         };
-        let mut ended = Vec::new();
+        let mut expired = Vec::new();
         for (_, slot) in self.by_expiry.range(..=(now, LAST_SLOT)).take(limit) {
             let entry = self.changes.get(slot).and_then(Changed::entry);
-            ended.extend(entry.map(|entry| (*slot, entry)));
+            expired.extend(entry.map(|entry| (*slot, entry)));
         }
         let committed = self
             .tables
@@ -281,21 +274,20 @@ impl Store {
             .take(limit)
             .collect::<Result<_, _>>()?;
         let entries = slots.iter().zip(self.tables.entries(&slots)?);
-        ended.extend(entries.filter_map(|(slot, entry)| Some((*slot, entry?))));
-        ended.sort_unstable_by_key(|(slot, entry)| (entry.expiry, *slot));
-        ended.truncate(limit);
-        for &(slot, entry) in &ended {
-            self.drop_slot(slot, entry);
+        expired.extend(entries.filter_map(|(slot, entry)| Some((*slot, entry?))));
+        expired.sort_unstable_by_key(|(slot, entry)| (entry.expiry, *slot));
+        expired.truncate(limit);
+        for &(slot, entry) in &expired {
+            self.delete(slot, entry);
         }
-        Ok(ended.len())
+        Ok(expired.len())
     }
 
-    /// Commits everything since the last flush, durably, and shows it to readers.
+    /// Commits all changes since the last flush. When it returns, they are durable and visible to readers.
     ///
     /// # Errors
-    /// The whole batch is refused and forgotten: readers, later puts and [`usage`](Self::usage) see the state of the
-    /// previous flush. If the backend has committed the batch all the same, or a part of it, the next operation finds
-    /// out.
+    /// Errors of the backend. All changes since the last flush are dropped. If the backend has applied some of them
+    /// nevertheless, the next operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
         self.resolve()?;
         if self.changes.is_empty() {
@@ -317,41 +309,41 @@ impl Store {
         committed
     }
 
-    /// Whether the backend takes writes again after one has failed: writes a megabyte, and removes it.
+    /// Checks whether the backend works again after an error: writes a megabyte, and removes it.
     ///
     /// # Errors
-    /// Why it does not.
+    /// Errors of the backend.
     pub fn check(&mut self) -> Result<(), StoreError> {
-        // No record has this kind.
+        // No record has this key, as its kind is invalid.
         let write = |value| {
             let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT]));
             self.tables.0.commit(&[Change { table, key, value }])
         };
-        write(Some(vec![0; CHECKED].into()))?;
+        write(Some(vec![0; CHECK_BYTES].into()))?;
         write(None)?;
         self.resolve()
     }
 
-    /// A reader of the last flush, now and after later ones.
+    /// Returns a reader, which always sees the latest flush.
     #[must_use]
     pub fn reader(&self) -> Reader {
         Reader(Arc::clone(&self.shared))
     }
 
-    /// How much is held, counting what was written since the last flush.
+    /// Number and size of the records, including changes since the last flush.
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.totals.usage()
     }
 
-    /// What was refused and evicted because the store was full, since it was opened, including what a flush that failed
-    /// has taken back.
+    /// Records refused and evicted because of the limits, since the store was opened. Includes changes that a failed
+    /// flush has dropped.
     #[must_use]
-    pub const fn tally(&self) -> Tally {
-        self.tally
+    pub const fn eviction_stats(&self) -> EvictionStats {
+        self.eviction_stats
     }
 
-    /// The changes of all tables, record by record.
+    /// The changes to all tables, record by record.
     fn to_commit(&self) -> Vec<Change> {
         let mut all = Vec::with_capacity(4 * self.changes.len());
         for (slot, changed) in &self.changes {
@@ -396,7 +388,7 @@ impl Store {
         all
     }
 
-    /// Shows readers what was there and what is.
+    /// Updates the index, from the previous and the new metadata of each slot.
     fn reindex(&self, changes: impl Iterator<Item = (Slot, Option<Entry>, Option<Entry>)>) {
         let mut index = self.shared.index.write().unwrap_or_else(PoisonError::into_inner);
         for (slot, before, after) in changes {
@@ -413,7 +405,7 @@ impl Store {
         }
     }
 
-    /// Finds out what a commit that failed has changed.
+    /// Reads which changes of a failed commit were applied.
     fn resolve(&mut self) -> Result<(), StoreError> {
         if self.uncertain.is_empty() {
             return Ok(());
@@ -443,8 +435,8 @@ impl Store {
         }
     }
 
-    /// The slots from `first` to `last`, both included, as a put sees them; with `None` for what was removed since the
-    /// last flush. `expected` is how many the caller is likely to need.
+    /// The slots from `first` to `last`, both included, with the changes since the last flush; `None` for removed
+    /// records. `expected` is the number of slots that the caller is likely to need.
     fn entries(
         &self,
         first: &Slot,
@@ -452,7 +444,9 @@ impl Store {
         order: Order,
         expected: usize,
     ) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
-        let committed = self.tables.walk(Bound::Included(first), last, order, expected);
+        let committed = self
+            .tables
+            .entries_in(Bound::Included(first), last, order, expected);
         let mut committed = committed.peekable();
         let mut changes = self.changes.range(first..=last);
         let next_change = move || match order {
@@ -464,7 +458,7 @@ impl Store {
             let is_changed = match (committed.peek(), changes.peek()) {
                 (Some(Ok((held, _))), Some((changed, _))) => {
                     if held == *changed {
-                        // The change counts.
+                        // The change replaces the committed entry.
                         drop(committed.next());
                         true
                     } else {
@@ -494,20 +488,20 @@ impl Store {
         }
     }
 
-    /// Keeps a record, and drops those that leave for it. `held` is what the slot holds now.
-    fn keep(
+    /// Inserts a record, and deletes its victims. `held` is the current metadata of the slot.
+    fn insert(
         &mut self,
         slot: Slot,
         (entry, raw): (Entry, RawRecord),
         held: Option<Entry>,
         is_rewritten: bool,
-        leaving: Vec<(Slot, Entry)>,
+        victims: Vec<(Slot, Entry)>,
     ) -> Result<(), StoreError> {
         let bytes = raw.as_bytes().len();
-        self.check_batch(leaving.iter().map(|(slot, _)| slot).chain([&slot]), bytes)?;
-        for (leaver, entry) in leaving {
-            self.tally.note_leaver(leaver.key == slot.key);
-            self.drop_slot(leaver, entry);
+        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), bytes)?;
+        for (victim, entry) in victims {
+            self.eviction_stats.note_evicted(victim.key == slot.key);
+            self.delete(victim, entry);
         }
         self.totals.replace(slot.key, held, Some(entry));
         let (before, was_rewritten) = match self.take(&slot) {
@@ -527,7 +521,7 @@ impl Store {
         Ok(())
     }
 
-    fn drop_slot(&mut self, slot: Slot, entry: Entry) {
+    fn delete(&mut self, slot: Slot, entry: Entry) {
         let before = match self.take(&slot) {
             Some(changed) => changed.before,
             None => Some(entry),
@@ -553,7 +547,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // Readers that live on must not keep a database open.
+        // Remaining readers must not keep the database open.
         *self.shared.tables.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
@@ -566,14 +560,10 @@ impl fmt::Debug for Store {
     }
 }
 
-/// A record is a slice of the frame that brought it; kept as it is, it would keep the whole frame in memory.
-fn own_copy(record: &Record) -> Result<RawRecord, StoreError> {
-    with_expiry(Bytes::copy_from_slice(record.as_bytes()), record.expiry())
-}
-
-/// Bytes of a record have its layout, so the error is never seen.
-fn with_expiry(bytes: Bytes, expiry: UnixTime) -> Result<RawRecord, StoreError> {
-    RawRecord::parse(bytes, expiry).map_err(StoreError::backend)
+/// Copies a record, which would otherwise keep the whole received frame in memory.
+fn copy_of(record: &Record) -> Result<RawRecord, StoreError> {
+    let bytes = Bytes::copy_from_slice(record.as_bytes());
+    RawRecord::parse(bytes, record.expiry()).map_err(StoreError::backend)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The tables of a backend, read as slots, entries and records.
+//! Reads slots, metadata and records from the tables of a backend.
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
@@ -10,22 +10,22 @@ use kad_core::{RawRecord, Slot, UnixTime};
 use crate::layout::{TIMED, slot_from_bytes, slot_to_bytes, timed_from_bytes};
 use crate::{Backend, Entry, MAX_PAGE_RECORDS, Order, StoreError, StoredRecord, Table};
 
-/// The most pairs that one call asks a backend for: a page, and one more to know whether there are others.
+/// The most pairs that one call requests from a backend: a page, and one more to know whether it is the last one.
 const MAX_PAIRS: usize = MAX_PAGE_RECORDS + 1;
 
 #[derive(Clone)]
 pub(crate) struct Tables(pub(crate) Arc<dyn Backend>);
 
-/// What a slot holds.
+/// The content of a slot.
 #[derive(Debug, Clone)]
 pub(crate) struct Held {
-    /// The record, or `None` if it is damaged: then anything may replace it.
+    /// The record; `None` if it is damaged, so that any record may replace it.
     pub(crate) raw: Option<RawRecord>,
     pub(crate) entry: Entry,
 }
 
 impl Tables {
-    /// What is known of the records in these slots.
+    /// The metadata of the records in these slots.
     pub(crate) fn entries(&self, slots: &[Slot]) -> Result<Vec<Option<Entry>>, StoreError> {
         let entries = self.get(Table::Entries, slots)?.into_iter();
         entries
@@ -41,12 +41,11 @@ impl Tables {
         }
     }
 
-    /// The records that belong to these entries, in their order; `None` for one that was removed since the entry was
-    /// read.
+    /// The records for these entries, in the same order; `None` for a record that was removed after its entry was read.
     pub(crate) fn bodies(&self, entries: &[(Slot, Entry)]) -> Result<Vec<Option<Held>>, StoreError> {
         let slots: Vec<Slot> = entries.iter().map(|(slot, _)| *slot).collect();
         let bodies = match self.get(Table::Bodies, &slots) {
-            // One damaged body must not hide the others.
+            // Read them one by one, so that a damaged record does not hide the others.
             Err(StoreError::Corrupt { .. }) => slots.iter().map(|slot| self.body(slot)).collect(),
             bodies => bodies,
         }?;
@@ -60,8 +59,8 @@ impl Tables {
         read.collect()
     }
 
-    /// Reads a record whose body does not fit its entry. If the entry has changed meanwhile, the two were of different
-    /// commits; else the record is damaged.
+    /// Reads a record again whose body does not match its entry. If the entry has changed meanwhile, the two were from
+    /// different commits; otherwise the record is damaged.
     fn read_again(&self, slot: &Slot, mut before: Entry) -> Result<Option<Held>, StoreError> {
         loop {
             let [Some(entry)] = self.entries(&[*slot])?[..] else {
@@ -91,13 +90,13 @@ impl Tables {
         let values = self.0.get(table, &keys)?;
         match values.len() == keys.len() {
             true => Ok(values),
-            false => Err(StoreError::backend("it answered with another number of values")),
+            false => Err(StoreError::backend("it returned a wrong number of values")),
         }
     }
 
-    /// The slots from `first` to `last`, which is included, with what is known of their records. `expected` is how many
-    /// the caller is likely to need.
-    pub(crate) fn walk(
+    /// The slots from `first` to `last`, which is included, with the metadata of their records. `expected` is the
+    /// number of slots that the caller is likely to need.
+    pub(crate) fn entries_in(
         &self,
         first: Bound<&Slot>,
         last: &Slot,
@@ -117,7 +116,7 @@ impl Tables {
         })
     }
 
-    /// The slots of an index by time, from the earliest to the latest. Both times are included.
+    /// The slots of an index by time, earliest first. Both times are included.
     pub(crate) fn by_time(
         &self,
         table: Table,
@@ -147,11 +146,11 @@ impl Tables {
     }
 }
 
-/// The pairs of a range, read in calls that ask for more each time.
+/// The pairs of a range. Each call of the backend requests four times as many as the previous one.
 struct Pairs<'a> {
     backend: &'a dyn Backend,
     table: Table,
-    /// What was not read yet.
+    /// The part that was not read yet.
     range: Range<Vec<u8>>,
     order: Order,
     limit: usize,
@@ -188,13 +187,13 @@ impl Iterator for Pairs<'_> {
     }
 }
 
-/// The next key in the order of bytes.
+/// The smallest key that is greater than this one.
 fn after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
 impl Entry {
-    /// The record, if these are the bytes that were written with this entry.
+    /// Parses a record; `None` if these are not the bytes that were written with this entry.
     fn parse(&self, body: Bytes) -> Option<RawRecord> {
         let raw = RawRecord::parse(body, self.expiry).ok()?;
         (raw.expiry() == self.expiry && raw.mark() == self.mark).then_some(raw)
@@ -202,7 +201,7 @@ impl Entry {
 }
 
 impl Held {
-    /// The record as a reader gets it; `None` if it is damaged.
+    /// The record for the caller of a reader; `None` if it is damaged.
     pub(crate) fn into_stored(self, slot: Slot) -> Option<StoredRecord> {
         let Entry { due, own, source, .. } = self.entry;
         let raw = self.raw?;

@@ -6,12 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kad_store::conformance::{self, Survives};
+use kad_store::conformance::{self, Durability};
 use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
 
 #[test]
 fn memory_keeps_the_rules() {
-    let proven = conformance::run(Survives::Nothing, |_| MemoryBackend::default());
+    let proven = conformance::run(Durability::InMemory, |_| MemoryBackend::default());
     assert!(!proven.contains(&"commits survive a crash"));
 }
 
@@ -19,7 +19,7 @@ fn memory_keeps_the_rules() {
 #[test]
 fn redb_keeps_the_rules() {
     let folder = tempfile::tempdir().unwrap();
-    let proven = conformance::run(Survives::Commits, |name| {
+    let proven = conformance::run(Durability::Persistent, |name| {
         kad_store::RedbBackend::open(folder.path().join(name), &Default::default()).unwrap()
     });
     assert!(proven.contains(&"commits survive a crash"));
@@ -80,7 +80,7 @@ mod remote {
     async fn an_asynchronous_backend_with_sockets_and_timers_keeps_the_rules() {
         let runtime = tokio::runtime::Handle::current();
         let run = move || {
-            conformance::run(Survives::Nothing, |_| {
+            conformance::run(Durability::InMemory, |_| {
                 let _entered = runtime.enter();
                 Blocking::new(runtime.block_on(Remote::new()))
             })
@@ -243,7 +243,7 @@ impl Drop for Spoiled {
 fn complaint(bug: Option<Bug>) -> Option<String> {
     let mut databases: HashMap<String, Arc<MemoryBackend>> = HashMap::new();
     let run = AssertUnwindSafe(|| {
-        conformance::run(Survives::Commits, |name| Spoiled {
+        conformance::run(Durability::Persistent, |name| Spoiled {
             backend: databases.entry(name.to_owned()).or_default().clone(),
             bug,
             last: Default::default(),

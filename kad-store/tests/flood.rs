@@ -1,4 +1,4 @@
-//! A key that everybody wants: ten thousand announcements from a few sites do not push out those from many.
+//! A popular key: ten thousand announcements from a few address groups do not push out those from many.
 
 use kad_core::{
     Announcement, Key, Keypair, Kind, NetworkId, Parameters, Record, Rules, Slot, Source, UnixTime,
@@ -28,12 +28,8 @@ fn filled(announcements: &[(Record, Source)]) -> Vec<Slot> {
     let mut store = Store::in_memory(Limits::default());
     for (n, (record, source)) in announcements.iter().enumerate() {
         let put = Put {
-            record,
-            expected: None,
-            due: NOW,
-            own: false,
             source: *source,
-            sender: None,
+            ..Put::new(record, NOW)
         };
         store.put(put).unwrap();
         if n % 100 == 99 {

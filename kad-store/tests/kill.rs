@@ -10,14 +10,14 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use kad_core::{Duration, NetworkId, Parameters, Record, Rules, Source, UnixTime};
+use kad_core::{Duration, NetworkId, Parameters, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, RedbBackend, RedbConfig, Scan, Store};
 
 const FOLDER: &str = "KAD_STORE_KILL_FOLDER";
 const NAME: &str = "what_was_acknowledged_survives_kill_nine";
 const ROUNDS: u64 = 12;
 const BATCH: u64 = 5;
-/// The child ends by itself after so many batches, should nobody kill it.
+/// The child exits after this number of batches if it is not killed.
 const MOST_BATCHES: u64 = 100_000;
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -77,16 +77,7 @@ fn write_until_killed(folder: &Path) {
     for batch in first..first + MOST_BATCHES {
         for i in 0..BATCH {
             let record = record(batch, i);
-            store
-                .put(Put {
-                    record: &record,
-                    expected: None,
-                    due: NOW,
-                    own: false,
-                    source: Source::UNKNOWN,
-                    sender: None,
-                })
-                .unwrap();
+            store.put(Put::new(&record, NOW)).unwrap();
         }
         store.flush().unwrap();
         // Written to the pipe in one piece; when the parent is gone this fails and so ends the child.

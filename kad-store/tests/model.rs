@@ -76,7 +76,7 @@ enum Operation {
         record: Index,
         expected: Option<u64>,
         due: u64,
-        own: bool,
+        own: Option<Duration>,
         source: u64,
         by_author: bool,
     },
@@ -100,11 +100,12 @@ enum Operation {
 
 fn operation() -> impl Strategy<Value = Operation> {
     let index = any::<Index>;
+    let own = proptest::option::weighted(0.2, (1..4u64).prop_map(Duration::from_secs));
     let expected = proptest::option::weighted(0.2, 0..4u64);
     let due_by = proptest::option::of(0..60u64);
     let after = prop_oneof![5 => 50..350u64, 1 => Just(7 * 24 * 3600)];
     prop_oneof![
-        24 => (index(), expected, 0..60u64, prop::bool::weighted(0.2), 0..4u64, any::<bool>())
+        24 => (index(), expected, 0..60u64, own, 0..4u64, any::<bool>())
             .prop_map(|(record, expected, due, own, source, by_author)| {
                 Operation::Put { record, expected, due, own, source, by_author }
             }),
@@ -146,14 +147,13 @@ impl Model {
         let slot = put.record.slot();
         let held = self.now.get(&slot).cloned();
         let verdict = judge(held.as_ref().map(|held| &held.raw), put.record, put.expected);
-        let was_own = held.as_ref().is_some_and(|held| held.own);
-        let own = put.own || was_own;
+        let own = put.own.max(held.as_ref().and_then(|held| held.own));
         let due = match &held {
-            Some(held) if held.own && !put.own => held.due.min(put.due),
+            Some(held) if held.own.is_some() && put.own.is_none() => held.due.min(put.due),
             _ => put.due,
         };
         let source = match &held {
-            _ if own => Source::UNKNOWN,
+            _ if own.is_some() => Source::UNKNOWN,
             Some(held) if put.source.is_unknown() => held.source,
             Some(held) if held.raw.as_bytes() == put.record.as_bytes() && put.sender.is_none() => held.source,
             Some(held) => {
@@ -181,7 +181,7 @@ impl Model {
         };
         let is_smaller = held
             .as_ref()
-            .is_some_and(|held| held.own == own && bytes(&new) <= bytes(held));
+            .is_some_and(|held| held.own.is_some() == own.is_some() && bytes(&new) <= bytes(held));
         let mut after = self.now.clone();
         after.insert(slot, new);
         let fits = is_smaller || self.make_room(&mut after, slot, held.is_none());
@@ -196,12 +196,12 @@ impl Model {
     fn make_room(&self, after: &mut Held, slot: Slot, is_new: bool) -> bool {
         let limits = &self.limits;
         let new = after[&slot].clone();
-        if new.own {
-            let (records, bytes) = sum(after.values().filter(|record| record.own));
+        if new.own.is_some() {
+            let (records, bytes) = sum(after.values().filter(|record| record.own.is_some()));
             return records <= limits.max_own_records && bytes <= limits.max_own_bytes;
         }
         let siblings = || {
-            let of_key = |record: &&StoredRecord| record.slot.key == slot.key && !record.own;
+            let of_key = |record: &&StoredRecord| record.slot.key == slot.key && record.own.is_none();
             let providers = after.values().filter(|record| record.slot.kind == Kind::Provider);
             providers.filter(of_key).cloned().collect::<Vec<_>>()
         };
@@ -229,7 +229,7 @@ impl Model {
                 after.remove(&leaver);
             }
         }
-        let of_source = |record: &&StoredRecord| !record.own && record.source == new.source;
+        let of_source = |record: &&StoredRecord| record.own.is_none() && record.source == new.source;
         let (records, sent) = sum(after.values().filter(of_source));
         let is_over = records > limits.max_records_per_source || sent > limits.max_bytes_per_source;
         if !new.source.is_unknown() && is_over {
@@ -249,7 +249,7 @@ impl Model {
 
     /// Whether records are missing, or else bytes; `None` if everything fits.
     fn shortage(&self, after: &Held, is_new: bool) -> Option<bool> {
-        let (records, bytes) = sum(after.values().filter(|record| !record.own));
+        let (records, bytes) = sum(after.values().filter(|record| record.own.is_none()));
         let is_short_of_records = is_new && records > self.limits.max_records;
         (is_short_of_records || bytes > self.limits.max_bytes).then_some(is_short_of_records)
     }
@@ -262,17 +262,17 @@ impl Model {
         let before = self.now.get(&new.slot);
         let others = after
             .values()
-            .filter(|record| !record.own && record.slot != new.slot);
+            .filter(|record| record.own.is_none() && record.slot != new.slot);
         let mut held: BTreeMap<Source, u64> = BTreeMap::new();
         for record in others.clone().chain(before) {
             *held.entry(record.source).or_default() += size(record);
         }
         *held.entry(new.source).or_default() += size(new) - before.map_or(0, size);
         let total: u64 = held.values().sum();
-        let unknown = held
-            .remove(&Source::UNKNOWN)
-            .filter(|unknown| *unknown > total / 2);
+        let unknown = held.remove(&Source::UNKNOWN);
         let largest = held.iter().map(|(source, held)| (*held, *source)).max();
+        let has_a_share = new.source.is_unknown() && unknown >= largest.map(|(held, _)| held);
+        let unknown = unknown.filter(|unknown| *unknown > total / 2 || has_a_share);
         let (most, sender) = unknown.map(|unknown| (unknown, Source::UNKNOWN)).or(largest)?;
         let of_newcomer = match new.source.is_unknown() {
             true => unknown.unwrap_or_default(),
@@ -290,7 +290,7 @@ impl Model {
     }
 
     fn expire(&mut self, now: UnixTime, limit: usize) -> usize {
-        let ends = |record: &&StoredRecord| !record.own || record.slot.kind != Kind::Immutable;
+        let ends = |record: &&StoredRecord| record.own.is_none() || record.slot.kind != Kind::Immutable;
         let ended = self.now.values().filter(ends);
         let ended = ended.map(|record| (record.raw.expiry(), record.slot));
         let mut ended: Vec<_> = ended.filter(|(expiry, _)| *expiry <= now).collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::{
-    Announcement, FindValue, Found, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules, Source,
+    Announcement, FindValue, Found, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules,
     StoreReply, UnixTime, Want,
 };
 use kad_store::answer::{self, Damage};
@@ -18,7 +18,7 @@ fn rules() -> Rules {
     Rules::new(NetworkId::new("pages", &parameters), &parameters)
 }
 
-/// A store with so many providers of the key, whose payloads have so many bytes.
+/// A store with the given number of providers of the key, with payloads of the given size.
 fn filled(count: u64, payload: usize) -> Store {
     filled_in(&Arc::default(), count, payload)
 }
@@ -40,14 +40,7 @@ fn filled_in(backend: &Arc<MemoryBackend>, count: u64, payload: usize) -> Store 
             payload: Some(&vec![0; payload]),
         };
         let record = Record::provider(&Keypair::from_secret(&secret), &announcement, &rules(), NOW).unwrap();
-        let put = Put {
-            record: &record,
-            expected: None,
-            due: NOW,
-            own: false,
-            source: Source::UNKNOWN,
-            sender: None,
-        };
+        let put = Put::new(&record, NOW);
         store.put(put).unwrap();
     }
     store.flush().unwrap();

@@ -1,9 +1,9 @@
-//! What only a store in a file can get wrong: who may open it, what is no store, and what damage does.
+//! Failures specific to a file-backed store: access, files that are not stores, and damage.
 #![cfg(feature = "redb")]
 
 use std::path::Path;
 
-use kad_core::{Duration, MAX_VALUE, NetworkId, Parameters, Prefix, Record, Rules, Source, UnixTime};
+use kad_core::{Duration, MAX_VALUE, NetworkId, Parameters, Prefix, Record, Rules, UnixTime};
 use kad_store::{Limits, Put, Reader, RedbBackend, RedbConfig, Scan, Store, StoreError};
 use redb::{ReadableDatabase as _, TableDefinition};
 
@@ -32,18 +32,11 @@ fn record(number: u64, size: usize) -> Record {
 }
 
 fn put(record: &Record) -> Put<'_> {
-    Put {
-        record,
-        expected: None,
-        due: NOW,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
-    }
+    Put::new(record, NOW)
 }
 
 #[test]
-fn a_second_opener_is_told_that_the_store_is_in_use() {
+fn a_second_open_reports_that_the_store_is_in_use() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let first = open(&path).unwrap();
@@ -111,14 +104,14 @@ fn another_format_is_refused_by_its_number() {
         matches!(
             error,
             StoreError::Format {
-                found: 6,
-                supported: 5,
+                found: 7,
+                supported: 6,
                 ..
             }
         ),
         "{error:?}"
     );
-    assert!(error.to_string().contains("format 5"), "{error}");
+    assert!(error.to_string().contains("format 6"), "{error}");
     assert!(std::fs::read(&path).unwrap() == before, "not one byte changed");
 }
 
@@ -333,7 +326,7 @@ fn a_record_that_was_stored_again_meanwhile_is_not_discarded() {
 }
 
 #[test]
-fn a_reader_that_outlives_its_store_is_told_so() {
+fn a_reader_that_outlives_its_store_gets_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("records.redb");
     let mut store = open(&path).unwrap();

@@ -1,10 +1,8 @@
-#![allow(clippy::print_stdout, reason = "the report is told with --nocapture")]
-//! A network of thirty daemons that are killed and started anew for as long as one likes, and what is left of what was
-//! stored: all of it.
+#![allow(clippy::print_stdout, reason = "--nocapture shows the report")]
+//! No acknowledged record is lost while thirty daemons are killed and restarted.
 //!
-//! Time is compressed: an hour of a daemon's intervals is two seconds, so ten minutes are 300 hours of repair, and a
-//! day between republications is a minute. Half of all sessions end sooner than that. `KAD_CHURN` is for how many
-//! seconds nodes come and go, 60 unless given.
+//! Time is compressed: two seconds stand for an hour of a daemon's intervals, and a minute for the day between two
+//! republications, which is also the median session. `KAD_CHURN` sets the duration in seconds; the default is 60.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +14,7 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use kad_core::{Key, Keypair, Parameters};
 use kad_net::quic::QuicAddress;
-use kad_node::file::{FetchOptions, FileOptions};
+use kad_node::files::{FetchOptions, FileOptions};
 use kad_node::{Node, Peer};
 use serde_json::{Value, json};
 
@@ -25,16 +23,16 @@ use crate::client::Client;
 use crate::process::{DEADLINE, Daemon};
 
 const DAEMONS: usize = 30;
-/// Files that are there before the first node is killed; one in ten has several chunks.
+/// Files that are stored before the first node is killed; one in ten has several chunks.
 const FILES: u64 = 300;
 const K: u16 = 8;
-/// Copies of which somebody must have said that they are on the disk: three quarters of the holders.
+/// Replicas that must be acknowledged: three quarters of the holders.
 const QUORUM: usize = 6;
-/// Records that are written again and again while nodes come and go.
+/// Mutable records that are updated during the churn.
 const OWNERS: u8 = 5;
 /// Seconds between two republications, and the median of the sessions.
 const REPUBLISH: f64 = 60.0;
-/// Seconds for which a node that was killed stays away.
+/// Seconds until a killed node is restarted.
 const AWAY: std::ops::Range<f64> = 3.0..15.0;
 
 const CONFIG: &str = "\
@@ -43,12 +41,10 @@ k = 8
 [intervals]
 refresh = \"1s\"
 repair = \"2s\"
-first_repair = \"1s\"
-look_after = \"8s\"
 republish = \"60s\"
 ";
 
-/// SplitMix64: the same deaths in every run.
+/// SplitMix64, so that every run kills the same nodes.
 struct Dice(u64);
 
 impl Dice {
@@ -70,24 +66,23 @@ impl Dice {
     }
 }
 
-/// One place for a daemon, with its disk.
+/// A daemon that is killed and restarted with the same data directory.
 struct Place {
     disk: PathBuf,
     daemon: Option<Daemon>,
-    /// When it is killed, or started.
+    /// When it is killed or restarted next.
     next: Instant,
-    /// What it last told of repair in this life.
-    told: u64,
+    /// Its last report of repair traffic since its start.
+    reported: u64,
 }
 
-/// All daemons.
 struct Network {
     config: PathBuf,
     places: Vec<Place>,
     dice: Dice,
     kills: usize,
     short: usize,
-    /// Bytes of repair that daemons have told of before they were killed.
+    /// Repair traffic in bytes of earlier sessions.
     repaired: u64,
 }
 
@@ -113,7 +108,7 @@ impl Network {
                 disk,
                 daemon: Some(daemon),
                 next: Instant::now(),
-                told: 0,
+                reported: 0,
             });
         }
         network
@@ -133,7 +128,7 @@ impl Network {
         Daemon::start(&arguments)
     }
 
-    /// Where daemons that run can be reached.
+    /// The addresses of running daemons.
     fn doors(&self) -> impl Iterator<Item = String> + '_ {
         let running = self.places.iter().filter_map(|place| place.daemon.as_ref());
         running.map(|daemon| daemon.address.clone())
@@ -146,7 +141,7 @@ impl Network {
         }
     }
 
-    /// Kills and starts whoever is due.
+    /// Kills and restarts daemons that are due.
     fn turn(&mut self) {
         for number in 0..self.places.len() {
             if self.places[number].next > Instant::now() {
@@ -157,7 +152,7 @@ impl Network {
                 let place = &mut self.places[number];
                 place.daemon.take().unwrap().kill();
                 place.next = Instant::now() + self.dice.absence();
-                self.repaired += std::mem::take(&mut place.told);
+                self.repaired += std::mem::take(&mut place.reported);
                 self.kills += 1;
             } else {
                 let daemon = self.start(&self.places[number].disk);
@@ -173,17 +168,17 @@ impl Network {
     fn note_repair(&mut self, number: usize) {
         let place = &mut self.places[number];
         if let Some(report) = place.daemon.as_mut().and_then(Daemon::last_report) {
-            place.told = report["repair_bytes"].as_u64().unwrap();
+            place.reported = report["repair_bytes"].as_u64().unwrap();
         }
     }
 
-    /// Bytes of repair that all have told of.
+    /// Repair traffic of all daemons in bytes.
     fn repair_bytes(&mut self) -> u64 {
         (0..self.places.len()).for_each(|number| self.note_repair(number));
-        self.repaired + self.places.iter().map(|place| place.told).sum::<u64>()
+        self.repaired + self.places.iter().map(|place| place.reported).sum::<u64>()
     }
 
-    /// Bytes of records that lie on the disks of those that run, as their next reports tell.
+    /// Bytes of records on running daemons, from their next reports.
     fn stored_bytes(&mut self) -> u64 {
         let running = self.places.iter_mut().filter_map(|place| place.daemon.as_mut());
         let bytes = running.map(|daemon| daemon.next_report()["record_bytes"].as_u64().unwrap());
@@ -223,22 +218,23 @@ fn content(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Puts a file; its key if enough have acknowledged all of it.
+/// Stores a file. Returns its key if enough replicas were acknowledged.
 async fn put(node: &Node, number: u64) -> Option<Key> {
     let options = FileOptions::default().quorum(QUORUM);
-    let stored = node.put_file(&content(number)[..], options, |_| ()).await;
+    let stored = node.files().put(&content(number)[..], options, |_| ()).await;
     stored.ok().map(|stored| stored.key)
 }
 
 async fn reads_back(node: &Node, number: u64, key: Key) -> bool {
     let mut bytes = Vec::new();
     let got = node
-        .get_file(key, &mut bytes, FetchOptions::default(), |_| ())
+        .files()
+        .get(key, &mut bytes, FetchOptions::default(), |_| ())
         .await;
     got.is_ok() && bytes == content(number)
 }
 
-/// A record that one writer writes and others read.
+/// A mutable record with one writer.
 struct Story {
     owner: Keypair,
     history: Arc<History>,
@@ -256,7 +252,7 @@ impl Story {
         Client::new(number, node, &self.owner, &self.history)
     }
 
-    /// Reads by everybody until all find the same, and what cannot be.
+    /// Reads it through all clients until they agree, and returns violated guarantees.
     async fn ending(&self, nodes: &[Node]) {
         let clients: Vec<_> = (10..)
             .zip(nodes)
@@ -288,7 +284,7 @@ impl Story {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "thirty daemons want the machine for themselves: cargo test -p kad-node --test e2e churn -- --ignored"]
-async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew() {
+async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     let seconds =
         std::env::var("KAD_CHURN").map_or(60, |seconds| seconds.parse().expect("KAD_CHURN is in seconds"));
     let directory = tempfile::tempdir().unwrap();
@@ -299,7 +295,10 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
     );
     let mut files = BTreeMap::new();
     for number in 0..FILES {
-        files.insert(number, put(&writer, number).await.expect("nobody was killed yet"));
+        files.insert(
+            number,
+            put(&writer, number).await.expect("no node was killed yet"),
+        );
     }
     let before = network.repair_bytes();
     let stored = network.stored_bytes();
@@ -311,7 +310,7 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
         move || {
             while !over.load(Ordering::Relaxed) {
                 network.turn();
-                // The pace of the deaths, not a wait for anything.
+                // The pace of the churn, not a synchronisation.
                 thread::sleep(Duration::from_millis(50));
             }
             network
@@ -339,7 +338,7 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
         let (_, _, key) = futures::join!(join_all(writes), join_all(reads), put(&writer, tried));
         files.extend(key.map(|key| (tried, key)));
         tried += 1;
-        // Writers that go faster than one version a second are refused.
+        // More than one version per second is refused.
         tokio::time::sleep(Duration::from_millis(1500)).await;
     }
     over.store(true, Ordering::Relaxed);
@@ -347,7 +346,7 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
         .await
         .unwrap();
 
-    // Those that are down stay down. Newcomers read everything.
+    // Killed nodes stay down. New clients read all records.
     let doors = |network: &Network| network.doors().collect::<Vec<_>>();
     let nodes = [
         client(doors(&network)).await,
@@ -375,7 +374,7 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
         story.ending(&nodes).await;
     }
     let repaired = network.repair_bytes() - before;
-    let told: BTreeMap<_, _> = stories
+    let reported: BTreeMap<_, _> = stories
         .iter()
         .map(|story| tally(&story.history.operations()))
         .fold(BTreeMap::new(), |mut all, one| {
@@ -390,11 +389,11 @@ async fn what_was_acknowledged_outlives_daemons_that_are_killed_and_started_anew
         "files": files.len(),
         "files_not_acknowledged": tried as usize - files.len(),
         "files_read_late": late,
-        "mutable": told,
+        "mutable": reported,
         "stored_bytes": stored,
         "repair_bytes": repaired,
         "repair_bytes_per_stored_byte": repaired as f64 / stored as f64,
     });
     println!("{report}");
-    assert!(network.kills > 0, "nobody was killed in {seconds} seconds");
+    assert!(network.kills > 0, "no node was killed in {seconds} seconds");
 }

@@ -1,4 +1,4 @@
-//! How clients find their way in, where their settings come from, and how they are interrupted.
+//! Bootstrap, configuration and interruption of client commands.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -26,7 +26,7 @@ fn one_bootstrap_node_that_works_is_enough() {
 #[test]
 fn a_client_reaches_a_daemon_over_ipv6() {
     if UdpSocket::bind("[::1]:0").is_err() {
-        return; // This machine has no IPv6, and nothing can be said about it.
+        return; // This machine has no IPv6.
     }
     let daemon = Daemon::start_at::<&str>("[::1]:0", &[]);
     let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], b"six").json();
@@ -36,7 +36,7 @@ fn a_client_reaches_a_daemon_over_ipv6() {
 }
 
 #[test]
-fn flags_count_more_than_the_environment_and_that_more_than_the_file() {
+fn flags_override_the_environment_which_overrides_the_config_file() {
     let dir = tempfile::tempdir().unwrap();
     let (good, bad) = (dir.path().join("good.toml"), dir.path().join("bad.toml"));
     let daemon = Daemon::start(&["--network", "mine"]);
@@ -76,7 +76,7 @@ fn flags_count_more_than_the_environment_and_that_more_than_the_file() {
 }
 
 #[test]
-fn the_environment_names_the_network_for_all_commands() {
+fn the_environment_selects_the_network_for_all_commands() {
     let in_network = |name: &str, arguments: &[&str]| {
         let mut command = kad_node();
         command.env("KAD_NETWORK", name).args(arguments);
@@ -151,7 +151,7 @@ fn signals_end_a_command_quietly() {
             .args(["get", &"00".repeat(32), "--bootstrap", &at])
             .spawn()
             .unwrap();
-        // Once it dials, it is ready for signals.
+        // Its first datagram shows that it catches signals.
         silent.recv_from(&mut [0; 2048]).unwrap();
         kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
         let ended = outcome(child);
@@ -182,7 +182,7 @@ fn signals_end_a_command_that_waits_for_the_network_at_once() {
             silent.recv_from(&mut [0; 2048]).unwrap();
             kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
             let ended = outcome(child);
-            // One that goes on trying would say that nobody answers, and end with 2.
+            // Without the signal, the command would fail with exit status 2.
             assert_eq!(
                 ended.status.code(),
                 Some(code),

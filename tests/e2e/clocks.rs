@@ -1,4 +1,4 @@
-//! A daemon whose clock differs from those of all its contacts.
+//! A daemon with a wrong clock.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use nix::sys::signal::Signal;
 use crate::hostile::attackers::{answer_to, codec, fair_answer, frame, member, now, target};
 use crate::process::Daemon;
 
-/// How far the clocks of the others are ahead.
+/// Offset of the clocks of all other nodes.
 const AHEAD: Duration = Duration::from_secs(900);
 
-/// Answers a PING with a clock that is ahead, and everything else as an honest node does.
+/// Answers PING with a clock that is ahead, and other requests like an honest node.
 fn answer_from_the_future(node: &Arc<QuicTransport>) {
     let serving = node.clone();
     tokio::spawn(async move {
@@ -35,24 +35,24 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_whose_clock_is_off_says_so_in_its_log_and_at_its_end() {
+async fn a_daemon_with_a_wrong_clock_reports_it_in_its_log_and_final_output() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
-    // It looks at its clock as often as it removes what has expired.
-    std::fs::write(&config, "[intervals]\nexpire = \"1s\"\n").unwrap();
+    // It checks its clock as often as it removes expired records.
+    std::fs::write(&config, "[intervals]\nrepair = \"1s\"\n").unwrap();
     let mut daemon = Daemon::start(&["--config", config.to_str().unwrap()]);
     let to = target(&daemon);
     let mut members = Vec::new();
     for number in 0..6 {
         let member = Arc::new(member(number));
         answer_from_the_future(&member);
-        // Whoever asks and is no client is PINGed, and enters the table with its answer.
+        // A server that sends a request gets a PING, and enters the table with its answer.
         let ping = kad_core::Request::Ping;
         answer_to(&member, &to, frame(&ping), &ping).await;
         daemon.knows(&member.local().id.to_string());
         members.push(member);
     }
-    // A second more or less, as neither side tells fractions.
+    // Clocks are exchanged in full seconds, so the offset may differ by one.
     daemon.logs("this machine's clock is wrong: those of its contacts are ");
     let (code, last) = daemon.stop(Signal::SIGTERM);
     let offset = last["clock_offset"].as_i64();

@@ -1,4 +1,4 @@
-//! Every command does what it says, for people and for programs.
+//! The commands in general, with text and with JSON.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 
 use crate::process::{Daemon, finish, kad_node, path, run, run_with_input, text, until};
 
-/// A new key file, and its public key.
+/// Makes a key file, and returns its id and public key.
 fn new_key(file: &Path) -> (String, String) {
     let made = run(&["key", "new", "--json", "--out", path(file)]).json();
     (text(&made["id"]), text(&made["public_key"]))
 }
 
 #[test]
-fn a_key_is_made_once_shown_often_and_its_secret_never_printed() {
+fn a_key_file_is_never_overwritten_and_its_secret_never_printed() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("my.key");
     let made = run(&["key", "new", "--json", "--puzzle-bits", "4", "--out", path(&file)]).json();
@@ -37,7 +37,7 @@ fn a_key_is_made_once_shown_often_and_its_secret_never_printed() {
 }
 
 #[test]
-fn without_a_name_a_key_file_is_named_kad_key() {
+fn the_default_key_file_is_kad_key() {
     let dir = tempfile::tempdir().unwrap();
     let made = finish(kad_node().current_dir(dir.path()).args(["key", "new", "--json"])).json();
     assert_eq!(made["file"], "kad.key");
@@ -46,7 +46,7 @@ fn without_a_name_a_key_file_is_named_kad_key() {
 }
 
 #[test]
-fn what_is_put_comes_back_by_its_hash() {
+fn a_stored_value_is_fetched_by_its_key() {
     let dir = tempfile::tempdir().unwrap();
     let (input, output) = (dir.path().join("in"), dir.path().join("out"));
     let bytes: Vec<u8> = (0..60_000u32).map(|n| n as u8).collect();
@@ -100,7 +100,7 @@ fn what_is_put_comes_back_by_its_hash() {
 }
 
 #[test]
-fn a_file_larger_than_a_record_is_put_and_comes_back_in_pieces() {
+fn a_file_larger_than_a_record_is_stored_in_chunks() {
     let dir = tempfile::tempdir().unwrap();
     let (input, output) = (dir.path().join("in"), dir.path().join("out"));
     let bytes: Vec<u8> = (0..1_500_000u32).map(|n| (n ^ (n >> 8)) as u8).collect();
@@ -128,25 +128,25 @@ fn a_file_larger_than_a_record_is_put_and_comes_back_in_pieces() {
 }
 
 #[test]
-fn standard_input_can_be_put_and_people_are_told_where_it_is() {
+fn put_stores_standard_input_and_prints_the_holders() {
     let daemon = Daemon::start::<&str>(&[]);
-    let told = run_with_input(&["put", "--bootstrap", &daemon.address, "-"], b"from a pipe").text();
+    let report = run_with_input(&["put", "--bootstrap", &daemon.address, "-"], b"from a pipe").text();
     for part in [
         "key",
-        "bytes   11",
-        "until",
+        "bytes    11",
+        "expires",
         "UTC (in ",
-        "copies  1",
+        "copies   1",
         &daemon.id,
         &daemon.address,
     ] {
-        assert!(told.contains(part), "{part} is missing in {told}");
+        assert!(report.contains(part), "{part} is missing in {report}");
     }
-    assert!(!told.contains('\u{1b}'), "colours without a terminal: {told}");
+    assert!(!report.contains('\u{1b}'), "colours without a terminal: {report}");
 }
 
 #[test]
-fn what_nobody_has_is_not_found_and_what_was_there_stays() {
+fn a_missing_key_is_an_error_and_the_output_file_stays() {
     let dir = tempfile::tempdir().unwrap();
     let output = dir.path().join("out");
     fs::write(&output, "old").unwrap();
@@ -168,7 +168,7 @@ fn what_nobody_has_is_not_found_and_what_was_there_stays() {
 }
 
 #[test]
-fn too_few_copies_are_told_with_exit_status_1() {
+fn too_few_replicas_give_exit_status_1() {
     let daemon = Daemon::start::<&str>(&[]);
     let arguments = [
         "put",
@@ -187,13 +187,13 @@ fn too_few_copies_are_told_with_exit_status_1() {
 }
 
 #[test]
-fn a_mutable_record_is_written_read_guarded_and_deleted() {
+fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("owner.key");
     let (id, owner) = new_key(&key_file);
     let daemons = Daemon::network(2);
     let at = format!("--bootstrap={}", daemons[1].address);
-    let sign = ["--key", path(&key_file), "--salt", "card", &at, "--json"];
+    let sign = ["--key", path(&key_file), "--salt", "status", &at, "--json"];
     let put = |more: &[&str], value: &[u8]| {
         run_with_input(&[&["put-mutable"], sign.as_slice(), more, &["-"]].concat(), value)
     };
@@ -204,15 +204,15 @@ fn a_mutable_record_is_written_read_guarded_and_deleted() {
         (Some(1), Some(2))
     );
     assert_eq!(first["owner"], owner.as_str());
-    assert_eq!(first["salt"], "card");
+    assert_eq!(first["salt"], "status");
     assert_eq!(put(&["--expected", "1"], b"two").json()["seq"], 2);
     let sentence = put(&["--expected", "1", "--seq", "3"], b"rival").failure(1);
     assert!(sentence.contains("version 2"), "{sentence}");
     assert!(put(&["--seq", "1"], b"late").failure(1).contains("version 2"));
 
-    let read = ["get-mutable", &owner, "--salt", "card", &at];
+    let read = ["get-mutable", &owner, "--salt", "status", &at];
     assert_eq!(run(&read).text(), "two");
-    let sentence = run(&["get-mutable", &id, "--salt", "card", &at]).failure(1);
+    let sentence = run(&["get-mutable", &id, "--salt", "status", &at]).failure(1);
     assert!(sentence.contains("give the public key"), "{sentence}");
     let output = dir.path().join("out");
     let got = run(&[read.as_slice(), &["--json", "-o", path(&output)]].concat()).json();
@@ -227,7 +227,7 @@ fn a_mutable_record_is_written_read_guarded_and_deleted() {
 }
 
 #[test]
-fn a_watch_tells_of_each_version_until_it_was_told_of_enough() {
+fn watch_prints_each_version_up_to_the_given_count() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("owner.key");
     let (_, owner) = new_key(&key_file);
@@ -268,14 +268,14 @@ fn a_watch_tells_of_each_version_until_it_was_told_of_enough() {
     ])
     .text();
     assert!(
-        words.starts_with("version 4 \"four\\x1b[31m\", 9 bytes, until 2"),
+        words.starts_with("version 4 \"four\\x1b[31m\", 9 bytes, expires 2"),
         "{words:?}"
     );
     assert_eq!(words.lines().count(), 1);
 }
 
 #[test]
-fn providers_come_and_go_and_their_words_reach_no_terminal_raw() {
+fn providers_are_announced_and_withdrawn_and_their_payload_is_escaped() {
     let dir = tempfile::tempdir().unwrap();
     let key_file = dir.path().join("mine.key");
     let (id, public_key) = new_key(&key_file);
@@ -284,7 +284,7 @@ fn providers_come_and_go_and_their_words_reach_no_terminal_raw() {
     let what = "cd".repeat(32);
     let provide = ["provide", &what, "--key", path(&key_file), &at, "--json"];
 
-    assert!(run(&["providers", &what, &at]).failure(1).contains("nobody"));
+    assert!(run(&["providers", &what, &at]).failure(1).contains("no provider"));
     let payload = "here \u{1b}[31m";
     let provided = run(&[provide.as_slice(), &["--payload", payload]].concat()).json();
     assert_eq!(provided["provider"], id.as_str());
@@ -297,11 +297,15 @@ fn providers_come_and_go_and_their_words_reach_no_terminal_raw() {
     assert_eq!(found[0]["id"], id.as_str());
     assert_eq!(found[0]["public_key"], public_key.as_str());
     assert_eq!(found[0]["payload"], payload);
-    assert_eq!(found[0]["addresses"], json!([]), "a key that is no node");
+    assert_eq!(
+        found[0]["addresses"],
+        json!([]),
+        "the key is not the identity of a node"
+    );
     let table = run(&["providers", &what, &at]).text();
     assert!(table.contains(&id) && !table.contains('\u{1b}'), "{table}");
 
-    // An announcement of the same second would not be older than its withdrawal; the withdrawal wins.
+    // Both may be of the same second; the withdrawal wins then.
     assert_eq!(
         run(&[provide.as_slice(), &["--withdraw"]].concat()).json()["withdrawn"],
         true
@@ -310,7 +314,7 @@ fn providers_come_and_go_and_their_words_reach_no_terminal_raw() {
 }
 
 #[test]
-fn providers_that_live_are_found_although_half_of_the_nodes_were_killed() {
+fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
     let dir = tempfile::tempdir().unwrap();
     let what = "ef".repeat(32);
     let mut daemons: Vec<Daemon> = Vec::new();
@@ -320,9 +324,9 @@ fn providers_that_live_are_found_although_half_of_the_nodes_were_killed() {
         if let Some(first) = daemons.first_mut() {
             first.knows(&daemon.id);
         }
-        // The first one announces itself while no other node can store that.
+        // The first announcement fails until another node can store it.
         let (key, at) = (data.join("key"), format!("--bootstrap={}", daemon.address));
-        until("it announces itself", || {
+        until("the announcement is stored", || {
             run(&["provide", &what, "--key", path(&key), &at])
                 .status
                 .success()
@@ -339,14 +343,14 @@ fn providers_that_live_are_found_although_half_of_the_nodes_were_killed() {
 }
 
 #[test]
-fn a_daemon_that_only_asks_is_found_with_its_relays_until_it_stops_or_if_it_wants_to_be() {
+fn a_client_is_found_by_its_peer_record_until_it_stops() {
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
     let asking = |more: &[&str]| Daemon::start(&[&["--role", "client", &at], more].concat());
-    let shy = asking(&["--no-card"]);
+    let hidden = asking(&["--no-peer-record"]);
     let client = asking(&[]);
     let find = ["find-node", &client.id, &at, "--json"];
-    until("the card names a relay", || {
+    until("the peer record has a relay", || {
         let found = run(&find);
         found.status.success() && !found.json()["relays"].as_array().unwrap().is_empty()
     });
@@ -356,12 +360,12 @@ fn a_daemon_that_only_asks_is_found_with_its_relays_until_it_stops_or_if_it_want
     assert_eq!(found["candidates"][0]["address"], client.address.as_str());
     let table = run(&["find-node", &client.id, &at]).text();
     assert!(table.contains("client") && table.contains("relay"), "{table}");
-    let says = run(&["find-node", &shy.id, &at]).failure(1);
-    assert!(says.contains("no card"), "{says}");
+    let says = run(&["find-node", &hidden.id, &at]).failure(1);
+    assert!(says.contains("no node with the id"), "{says}");
     let id = client.id.clone();
     assert_eq!(client.stop(Signal::SIGTERM).0, Some(0));
     let says = run(&["find-node", &id, &at]).failure(1);
-    assert!(says.contains("has stopped"), "{says}");
+    assert!(says.contains("has shut down"), "{says}");
 }
 
 #[test]
@@ -429,7 +433,7 @@ fn help_and_completions_are_printed() {
 }
 
 #[test]
-fn a_daemon_with_a_full_table_walks_over_its_network() {
+fn a_daemon_with_a_full_table_crawls_its_network() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
     fs::write(&config, "table = \"full\"\n[limits]\ntable_contacts = 64\n").unwrap();

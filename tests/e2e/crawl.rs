@@ -1,6 +1,5 @@
-//! `crawl`: who is there, who is dead, and the picture.
+//! `crawl`.
 
-use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Child;
 
@@ -14,7 +13,7 @@ use serde_json::Value;
 use crate::hostile::attackers::{LOOPBACK, codec, fair_answer, key, member, now};
 use crate::process::{Daemon, kad_node, outcome, run};
 
-/// Victims that are tried: the others may forget one while a busy machine is slow to ask about it.
+/// Attempts to find a killed node. On a busy machine, the other nodes may remove it before the crawl asks about it.
 const VICTIMS: usize = 4;
 
 fn number(value: &Value) -> u64 {
@@ -22,8 +21,7 @@ fn number(value: &Value) -> u64 {
 }
 
 #[test]
-fn the_living_are_found_and_the_dead_are_counted() {
-    let dir = tempfile::tempdir().unwrap();
+fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     let mut living = Daemon::network(5);
     for attempt in 1..=VICTIMS {
         let door = living[0].address.clone();
@@ -31,17 +29,10 @@ fn the_living_are_found_and_the_dead_are_counted() {
         victim.logs("joined the network");
         living.iter_mut().for_each(|daemon| daemon.knows(&victim.id));
         victim.kill();
-        let picture = dir.path().join("network.svg");
-        let crawl = run(&[
-            "crawl",
-            "--json",
-            &format!("--bootstrap={door}"),
-            &format!("--plot={}", picture.display()),
-        ])
-        .json();
+        let crawl = run(&["crawl", "--json", "--bootstrap", &door]).json();
 
         assert_eq!(number(&crawl["reachable"]), 5, "{crawl}");
-        // The command serves nobody, so it is no member.
+        // The command is a client, which does not count.
         assert_eq!(number(&crawl["size"]), 5, "{crawl}");
         if crawl["dead"] == 0 && attempt < VICTIMS {
             continue;
@@ -57,10 +48,6 @@ fn the_living_are_found_and_the_dead_are_counted() {
             (&true.into(), &false.into())
         );
         check_figures(&crawl);
-        let picture = fs::read_to_string(&picture).unwrap();
-        assert!(picture.starts_with("<svg") && picture.trim_end().ends_with("</svg>"));
-        assert!(picture.contains("5 nodes, 6 heard of, 1 dead"), "{picture}");
-        assert!(picture.contains("round trips") && picture.contains("dead contacts by bucket"));
         break;
     }
 
@@ -87,7 +74,6 @@ fn the_living_are_found_and_the_dead_are_counted() {
     assert!(number(&few["left_out"]) > 0, "{few}");
 }
 
-/// What must hold of the other fields.
 fn check_figures(crawl: &Value) {
     assert!(number(&crawl["requests"]) >= 6 && crawl["took_ms"].as_f64().unwrap() > 0.0);
     assert_eq!(
@@ -124,46 +110,31 @@ fn check_figures(crawl: &Value) {
 }
 
 #[test]
-fn a_picture_that_cannot_be_drawn_is_refused_before_anybody_is_asked() {
-    let dir = tempfile::tempdir().unwrap();
-    // Nobody is at the bootstrap address, and that is not what is told.
-    let refused = |path: &str, says: &str| {
-        let sentence = run(&["crawl", "--json", "--bootstrap=127.0.0.1:9", "--plot", path]).failure(2);
-        assert!(
-            sentence.contains(says) && sentence.contains("--plot"),
-            "{sentence}"
-        );
-    };
-    refused(dir.path().to_str().unwrap(), "is a directory");
-    refused(
-        dir.path().join("none/network.svg").to_str().unwrap(),
-        "cannot be written",
-    );
+fn too_many_parallel_requests_are_refused() {
     let sentence = run(&["crawl", "--parallel", "129", "--json"]).failure(2);
-    assert!(sentence.contains("128 are the most"), "{sentence}");
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    assert!(sentence.contains("1 to 128"), "{sentence}");
 }
 
-/// A member that says to know nobody until somebody crawls; then it tells of nodes that are not there.
-async fn tell_of_nobody(
+/// A node without contacts, which answers a crawl with 20 nodes that do not exist.
+async fn answer_with_dead_nodes(
     liar: &QuicTransport,
     silent: SocketAddr,
-    told: tokio::sync::oneshot::Sender<()>,
+    started: tokio::sync::oneshot::Sender<()>,
 ) -> Option<()> {
     let asks = |bit: u32| {
         let mut limbs = liar.local().id.to_limbs();
         limbs[0] ^= 1 << (63 - bit);
         Request::FindNode {
             target: Key::from_limbs(limbs),
-            card: false,
+            peer_record: false,
         }
     };
     let made_up = |n: u64| Contact::new(key(n).node_id(), QuicAddress::from(silent));
     let lies = Response::Nodes {
         closer: (500..520).map(made_up).collect(),
-        card: None,
+        peer_record: None,
     };
-    let mut told = Some(told);
+    let mut started = Some(started);
     loop {
         let inbound = liar.accept().await?;
         let asked = codec()
@@ -175,9 +146,9 @@ async fn tell_of_nobody(
             false => fair_answer(&inbound.frame),
         };
         inbound.reply.send(answer).await;
-        // The second question of a crawl shows that it has heard the answer to the first.
+        // The second request of a crawl shows that it has the answer to the first.
         if asked == asks(1) {
-            told.take()?.send(()).ok()?;
+            started.take()?.send(()).ok()?;
         }
     }
 }
@@ -187,28 +158,28 @@ fn send(signal: Signal, child: &Child) {
 }
 
 #[tokio::test]
-async fn what_was_found_until_a_signal_is_told() {
+async fn a_signal_ends_a_crawl_with_the_results_so_far() {
     for (signal, code) in [
         (Signal::SIGINT, 130),
         (Signal::SIGTERM, 143),
         (Signal::SIGHUP, 129),
     ] {
-        tell_what_was_found_until(signal, code).await;
+        a_crawl_ends_after(signal, code).await;
     }
 }
 
-async fn tell_what_was_found_until(signal: Signal, code: i32) {
+async fn a_crawl_ends_after(signal: Signal, code: i32) {
     let (liar, silent) = (member(41), UdpSocket::bind(LOOPBACK).unwrap());
     let door = format!("--bootstrap={}", liar.local().address);
-    let (told, heard) = tokio::sync::oneshot::channel();
-    // One at a time and each asked twice, the twenty that are not there keep it busy for many seconds.
+    let (started, has_started) = tokio::sync::oneshot::channel();
+    // With one request at a time, two attempts for each of 20 dead nodes take many seconds.
     let child = kad_node()
         .args(["crawl", "--json", "--parallel=1", &door])
         .spawn()
         .unwrap();
     let ended = tokio::select! {
-        _ = tell_of_nobody(&liar, silent.local_addr().unwrap(), told) => panic!("the liar stopped"),
-        _ = heard => {
+        _ = answer_with_dead_nodes(&liar, silent.local_addr().unwrap(), started) => panic!("the liar stopped"),
+        _ = has_started => {
             send(signal, &child);
             tokio::task::spawn_blocking(move || outcome(child)).await.unwrap()
         }
@@ -232,11 +203,11 @@ async fn tell_what_was_found_until(signal: Signal, code: i32) {
 }
 
 #[test]
-fn an_interrupt_before_anybody_was_met_leaves_nothing_to_tell() {
+fn an_interrupt_before_the_crawl_begins_prints_nothing() {
     let silent = UdpSocket::bind(LOOPBACK).unwrap();
     let door = format!("--bootstrap={}", silent.local_addr().unwrap());
     let child = kad_node().args(["crawl", "--json", &door]).spawn().unwrap();
-    // Its first datagram shows that it waits for signals.
+    // Its first datagram shows that it catches signals.
     silent.recv_from(&mut [0; 2048]).unwrap();
     send(Signal::SIGINT, &child);
     let ended = outcome(child);

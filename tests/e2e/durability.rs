@@ -1,4 +1,4 @@
-//! An acknowledgement means durable: what a node said it has, it has after `kill -9`.
+//! Acknowledged records are durable: a node still has them after `kill -9`.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use kad_node::{Node, PutOptions};
 
 use crate::process::{DEADLINE, Daemon};
 
-/// Values of the put that is cut short.
+/// Values to store; the test ends before the last one.
 const VALUES: usize = 2000;
-/// Puts under way at once, so that flushes are shared and one is surely under way when the end comes.
+/// Puts at a time, so that flushes are shared, and one is in progress when the node is killed.
 const CONCURRENT: usize = 32;
-/// Acknowledgements of the victim after which it is killed.
+/// Acknowledgements of a node until it is killed.
 const KILLED_AFTER: usize = 300;
 
 fn value(n: usize) -> Vec<u8> {
@@ -34,14 +34,14 @@ async fn client(bootstrap: &str) -> Node {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_acknowledged_survives_kill_9() {
+async fn acknowledged_records_survive_kill_9() {
     let dir = tempfile::tempdir().unwrap();
     let mut peers = Daemon::network(2);
     let mut victim = Daemon::with_data(dir.path(), Some(&peers[0]));
     victim.logs("joined the network");
     peers[0].knows(&victim.id);
 
-    // The journal: every key that the victim, by name, has acknowledged.
+    // The keys that the killed node has acknowledged.
     let mut journal: Vec<(usize, Key)> = Vec::new();
     let node = client(&peers[0].address).await;
     let options = PutOptions::default().ttl(Duration::from_secs(3600));
@@ -67,7 +67,7 @@ async fn what_was_acknowledged_survives_kill_9() {
             killed = true;
         }
         after += usize::from(killed);
-        // Those that were under way when it was killed may still bring its last acknowledgements.
+        // Puts that were in progress may still return its last acknowledgements.
         if after > 2 * CONCURRENT {
             break;
         }
@@ -80,7 +80,7 @@ async fn what_was_acknowledged_survives_kill_9() {
         peer.kill();
     }
 
-    // Its peers are down, so what comes back comes from its disk.
+    // The other nodes are stopped, so all values come from its disk.
     let victim = Daemon::with_data(dir.path(), None);
     let node = client(&victim.address).await;
     for (n, key) in &journal {

@@ -1,4 +1,4 @@
-//! Full disks, logs that cannot be written, signals, processes that are stopped for a while, and copied keys.
+//! Full disks, blocked logs, signals, suspended processes, and copied keys.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::hostile::attackers::{answer_fairly, fair_answer, member};
 use crate::process::{Daemon, kad_node, noise, outcome, path, run, run_with_input, text, until};
 
-/// Lets the files of a process grow up to so many bytes: to it, that is a disk which is full.
+/// Limits the size of the files of a process, which simulates a full disk.
 fn limit_files(daemon: &Daemon, bytes: &str) {
     let limited = Command::new("prlimit")
         .args([
@@ -28,7 +28,7 @@ fn limit_files(daemon: &Daemon, bytes: &str) {
 }
 
 #[test]
-fn a_node_whose_disk_was_full_for_a_moment_serves_meanwhile_and_stores_again_after_it() {
+fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let mut daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
@@ -65,22 +65,22 @@ fn a_node_whose_disk_was_full_for_a_moment_serves_meanwhile_and_stores_again_aft
     assert_eq!(
         run(&["get", &at, &before]).text(),
         "before",
-        "nothing acknowledged is lost"
+        "an acknowledged record was lost"
     );
 }
 
 #[test]
-fn a_log_that_cannot_be_written_ends_nothing() {
+fn a_daemon_runs_on_if_its_log_cannot_be_written() {
     let full = File::options().write(true).open("/dev/full").unwrap();
     stores_and_serves_with_its_log_at(full.into());
 }
 
 #[test]
-fn a_log_that_nothing_reads_stops_nothing() {
+fn a_daemon_runs_on_if_its_log_is_not_read() {
     stores_and_serves_with_its_log_at(Stdio::piped());
 }
 
-/// Runs a daemon with the most detailed log there is, which is more than a pipe holds.
+/// Runs a daemon with the most detailed log, which fills a pipe.
 fn stores_and_serves_with_its_log_at(stderr: Stdio) {
     let dir = tempfile::tempdir().unwrap();
     let mut child = kad_node()
@@ -108,7 +108,7 @@ fn stores_and_serves_with_its_log_at(stderr: Stdio) {
 }
 
 #[test]
-fn the_log_has_colours_only_in_a_terminal_that_shows_them() {
+fn the_log_has_colours_only_in_a_terminal_with_colours() {
     let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     for (name, value, has_colours) in [
@@ -132,16 +132,16 @@ fn the_log_has_colours_only_in_a_terminal_that_shows_them() {
 }
 
 #[test]
-fn a_hangup_ends_no_daemon() {
+fn a_daemon_survives_sighup() {
     let mut daemon = Daemon::start::<&str>(&[]);
     daemon.signal(Signal::SIGHUP);
-    daemon.logs("no deny-list to read again");
+    daemon.logs("no deny list to reload");
     assert!(run(&["ping", &daemon.address]).status.success());
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
 }
 
 #[tokio::test]
-async fn a_command_that_is_stopped_for_a_while_takes_the_answer_that_arrived_meanwhile() {
+async fn a_suspended_command_accepts_the_answer_that_arrived_meanwhile() {
     let peer = Arc::new(member(51));
     let child = kad_node()
         .args(["ping", &peer.local().address.to_string()])
@@ -151,7 +151,7 @@ async fn a_command_that_is_stopped_for_a_while_takes_the_answer_that_arrived_mea
     let asked = peer.accept().await.unwrap();
     kill(pid, Signal::SIGSTOP).unwrap();
     tokio::spawn(asked.reply.send(fair_answer(&asked.frame)));
-    // Longer than a request may take.
+    // Longer than the timeout of a request.
     tokio::time::sleep(Duration::from_secs(3)).await;
     answer_fairly(&peer);
     kill(pid, Signal::SIGCONT).unwrap();

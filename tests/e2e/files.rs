@@ -1,4 +1,4 @@
-//! Files that only their key's secret opens, and files that survive the loss of nodes.
+//! Encrypted and erasure-coded files, repairs, and interrupted transfers.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::process::{Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until};
 
 #[test]
-fn an_encrypted_file_is_read_by_its_whole_key_alone_and_is_in_no_store_and_no_log() {
+fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     let dir = tempfile::tempdir().unwrap();
     let (data, input, output) = (
         dir.path().join("data"),
@@ -35,15 +35,15 @@ fn an_encrypted_file_is_read_by_its_whole_key_alone_and_is_in_no_store_and_no_lo
                 .args(["put", "--json", "--encrypt", &at, path(&input)]),
         );
     assert_eq!(put.status.code(), Some(0), "{put:?}");
-    let told: Value = serde_json::from_slice(&put.stdout).unwrap();
+    let report: Value = serde_json::from_slice(&put.stdout).unwrap();
     assert_eq!(
-        (told["bytes"].as_u64(), told["chunks"].as_u64()),
+        (report["bytes"].as_u64(), report["chunks"].as_u64()),
         (Some(152_000), Some(3))
     );
-    assert_eq!(told["encrypted"], true);
-    let reference = text(&told["reference"]);
+    assert_eq!(report["encrypted"], true);
+    let reference = text(&report["reference"]);
     let (key, secret) = reference.split_once('#').unwrap();
-    assert_eq!((key, secret.len()), (told["key"].as_str().unwrap(), 64));
+    assert_eq!((key, secret.len()), (report["key"].as_str().unwrap(), 64));
     assert!(
         put.stderr.contains("TRACE") && !put.stderr.contains(secret),
         "{}",
@@ -64,9 +64,9 @@ fn an_encrypted_file_is_read_by_its_whole_key_alone_and_is_in_no_store_and_no_lo
     let other = "5e".repeat(32);
     let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
     for (name, says) in [
-        (key.to_owned(), "sealed; give its whole name, KEY#SECRET"),
+        (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
         (format!("{key}#{other}"), "not that of this file"),
-        (format!("{plain}#{other}"), "not sealed; give its key alone"),
+        (format!("{plain}#{other}"), "not encrypted; give its key alone"),
         (format!("{key}#{}", &secret[1..]), "behind the #"),
     ] {
         let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
@@ -77,23 +77,23 @@ fn an_encrypted_file_is_read_by_its_whole_key_alone_and_is_in_no_store_and_no_lo
     }
     assert_eq!(fs::read(&output).unwrap(), b"what was there before");
     let names: Vec<_> = fs::read_dir(dir.path()).unwrap().collect();
-    assert_eq!(names.len(), 3, "nothing else is left: {names:?}");
+    assert_eq!(names.len(), 3, "other files remain: {names:?}");
 }
 
 #[test]
-fn what_is_piped_in_can_be_encrypted_and_the_holder_has_nothing_of_it() {
+fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
     let whispered = b"a word that is nowhere else";
-    let told = run_with_input(&["put", &at, "--encrypt", "-"], whispered).text();
-    let key = told
+    let report = run_with_input(&["put", &at, "--encrypt", "-"], whispered).text();
+    let key = report
         .lines()
         .next()
-        .and_then(|line| line.strip_prefix("key     "))
+        .and_then(|line| line.strip_prefix("key      "))
         .unwrap();
     assert_eq!(run(&["get", &at, key]).text().as_bytes(), whispered);
-    assert!(told.contains("bytes   27\nchunks  1\n"), "{told}");
+    assert!(report.contains("bytes    27\nchunks   1\n"), "{report}");
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
@@ -103,8 +103,8 @@ fn what_is_piped_in_can_be_encrypted_and_the_holder_has_nothing_of_it() {
     }
 }
 
-/// Makes the store of a daemon that does not run forget these values, as a disk that went bad would.
-fn forget(data: &Path, keys: &[Key]) {
+/// Removes values from the store of a stopped daemon.
+fn lose(data: &Path, keys: &[Key]) {
     let backend = RedbBackend::open(data.join("records.redb"), &RedbConfig::default()).unwrap();
     let mut store = Store::open(backend, Limits::default()).unwrap();
     for key in keys {
@@ -119,7 +119,7 @@ fn forget(data: &Path, keys: &[Key]) {
 }
 
 #[test]
-fn a_coded_file_outlives_some_of_its_chunks_and_is_whole_again_after_a_repair() {
+fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     /// Bytes of a chunk.
     const CHUNK: usize = 60 * 1024;
     let dir = tempfile::tempdir().unwrap();
@@ -136,7 +136,7 @@ fn a_coded_file_outlives_some_of_its_chunks_and_is_whole_again_after_a_repair() 
     fs::write(&input, &bytes).unwrap();
     let without = |daemon: Daemon, lost: &[Key]| {
         assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
-        forget(&data, lost);
+        lose(&data, lost);
         let daemon = Daemon::with_data(&data, None);
         let at = format!("--bootstrap={}", daemon.address);
         (daemon, at)
@@ -159,13 +159,17 @@ fn a_coded_file_outlives_some_of_its_chunks_and_is_whole_again_after_a_repair() 
     };
     assert_eq!(get(&at, &[]).json()["restored"], 2);
     assert!(fs::read(&output).unwrap() == bytes);
-    let mended = get(&at, &["--repair"]).json();
+    let mended = run(&["repair", &key, &at, "--json"]).json();
     assert_eq!(mended["restored"], 2);
     assert_eq!(
         mended["repair"],
         json!({ "checked": 7, "stored": 2, "failed": 0 })
     );
-    assert_eq!(get(&at, &[]).json()["restored"], 0, "the chunks are there again");
+    assert_eq!(
+        get(&at, &[]).json()["restored"],
+        0,
+        "the repair has stored the chunks"
+    );
 
     fs::write(&output, "what was there before").unwrap();
     let (_daemon, at) = without(daemon, &chunks[..3]);
@@ -178,9 +182,7 @@ fn a_coded_file_outlives_some_of_its_chunks_and_is_whole_again_after_a_repair() 
 }
 
 #[test]
-fn a_repair_stores_again_what_few_nodes_hold_and_nothing_else() {
-    let dir = tempfile::tempdir().unwrap();
-    let output = dir.path().join("out");
+fn a_repair_stores_only_records_with_too_few_replicas() {
     let first = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", first.address);
     let bytes = noise(1, 300_000);
@@ -193,30 +195,29 @@ fn a_repair_stores_again_what_few_nodes_hold_and_nothing_else() {
     second.logs("joined the network");
 
     let key = text(&put["key"]);
-    let get = ["get", &key, &at, "-o", path(&output), "--repair"];
-    let whole = run(&[get.as_slice(), &["--copies", "1", "--json"]].concat()).json();
+    let repair = ["repair", &key, &at];
+    let whole = run(&[repair.as_slice(), &["--copies", "1", "--json"]].concat()).json();
     // Five chunks, as many parity chunks, and the index node.
     assert_eq!(
         whole["repair"],
         json!({ "checked": 11, "stored": 0, "failed": 0 })
     );
-    let told = run(&get).text();
+    let report = run(&repair).text();
     assert!(
-        told.ends_with("11 of 11 records had too few copies and were stored again\n"),
-        "{told}"
+        report.ends_with("11 of 11 records had too few replicas and were stored again\n"),
+        "{report}"
     );
-    let told = run(&get).text();
+    let report = run(&repair).text();
     assert!(
-        told.contains("\n0 of 11 records"),
-        "more copies than nodes are not wanted: {told}"
+        report.starts_with("all records have enough replicas (11 checked)"),
+        "more replicas than nodes are impossible: {report}"
     );
-    assert!(fs::read(&output).unwrap() == bytes);
-    let sentence = run(&["get", &key, &at, "--copies", "3"]);
-    assert_eq!(sentence.status.code(), Some(2), "{sentence:?}");
+    let got = run(&["get", &key, &at]);
+    assert!(got.status.success() && got.stdout == bytes);
 }
 
 #[test]
-fn put_warns_of_files_that_are_overwritten_while_it_reads_them() {
+fn put_warns_if_a_file_changes_while_it_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);

@@ -1,4 +1,4 @@
-//! `forward`: ports of a peer's machine as ports of this one.
+//! `forward`.
 
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::process::{Daemon, kad_node, noise, run_with_input, text};
 
-/// A service that reads to the end and then answers what it has read, backwards.
+/// A service that reads all data and sends it back in reverse order.
 pub(crate) fn backwards() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -20,7 +20,7 @@ pub(crate) fn backwards() -> u16 {
             let mut stream = stream.unwrap();
             thread::spawn(move || {
                 let mut bytes = Vec::new();
-                // A client that breaks off is none of ours.
+                // Some tests reset connections.
                 if stream.read_to_end(&mut bytes).is_ok() {
                     bytes.reverse();
                     let _ = stream.write_all(&bytes);
@@ -34,7 +34,7 @@ pub(crate) fn backwards() -> u16 {
 fn ask(at: &str, question: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(at).unwrap();
     let mut answer = Vec::new();
-    // A connection that is not forwarded is reset, perhaps before all was asked.
+    // A connection that is not forwarded is reset, perhaps before all data was sent.
     let _ = stream
         .write_all(question)
         .and_then(|()| stream.shutdown(Shutdown::Write))
@@ -43,7 +43,7 @@ fn ask(at: &str, question: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn ports_of_a_peer_are_ports_of_this_machine_if_the_peer_allows_them() {
+fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
     let (allowed, forbidden) = (backwards().to_string(), backwards().to_string());
     let first = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", first.address);
@@ -59,8 +59,8 @@ fn ports_of_a_peer_are_ports_of_this_machine_if_the_peer_allows_them() {
     let mut line = String::new();
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
     stdout.read_line(&mut line).unwrap();
-    let told: Value = serde_json::from_str(&line).unwrap();
-    let local = |n: usize| text(&told["forwards"][n]["listen"]);
+    let report: Value = serde_json::from_str(&line).unwrap();
+    let local = |n: usize| text(&report["forwards"][n]["listen"]);
     let asking: Vec<_> = (0..8)
         .map(|n| {
             let at = local(n % 2);
@@ -76,7 +76,7 @@ fn ports_of_a_peer_are_ports_of_this_machine_if_the_peer_allows_them() {
         asking.join().unwrap();
     }
     assert_eq!(ask(&local(2), b"hello"), b"");
-    assert_eq!(ask(&local(3), b"hello"), b"", "another name for what is allowed");
+    assert_eq!(ask(&local(3), b"hello"), b"", "another name of the allowed port");
     let at = format!("--bootstrap={}", first.address);
     let piped = run_with_input(&["connect", &daemon.id, "--to", &allowed, &at], b"drawer");
     assert_eq!(piped.status.code(), Some(0), "{}", piped.stderr);
@@ -84,7 +84,7 @@ fn ports_of_a_peer_are_ports_of_this_machine_if_the_peer_allows_them() {
     let refused = run_with_input(&["connect", &daemon.id, "--to", &forbidden, &at], b"drawer");
     assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
     assert!(
-        refused.stderr.contains("is not allowed there"),
+        refused.stderr.contains("does not allow forwarding to"),
         "{}",
         refused.stderr
     );
@@ -99,14 +99,17 @@ fn ports_of_a_peer_are_ports_of_this_machine_if_the_peer_allows_them() {
         .read_to_string(&mut complaints)
         .unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(0), "{complaints}");
-    let told: Value = serde_json::from_str(rest.lines().last().unwrap()).unwrap();
+    let report: Value = serde_json::from_str(rest.lines().last().unwrap()).unwrap();
     assert_eq!(
-        (&told["connections"], &told["failed"]),
+        (&report["connections"], &report["failed"]),
         (&8.into(), &2.into()),
         "{complaints}"
     );
-    assert_eq!(told["sent"], 2_800_000);
-    assert!(complaints.contains("is not allowed there"), "{complaints}");
+    assert_eq!(report["sent"], 2_800_000);
+    assert!(
+        complaints.contains("does not allow forwarding to"),
+        "{complaints}"
+    );
 }
 
 /// A child that is killed when it is dropped.
@@ -124,7 +127,7 @@ impl Drop for Guarded {
 struct Forwarding {
     child: Guarded,
     stdout: BufReader<ChildStdout>,
-    /// Where it listens.
+    /// The local address.
     at: String,
 }
 
@@ -140,12 +143,12 @@ impl Forwarding {
         let child = Guarded(child);
         let mut line = String::new();
         stdout.read_line(&mut line).unwrap();
-        let told: Value = serde_json::from_str(&line).unwrap();
-        let at = text(&told["forwards"][0]["listen"]);
+        let report: Value = serde_json::from_str(&line).unwrap();
+        let at = text(&report["forwards"][0]["listen"]);
         Self { child, stdout, at }
     }
 
-    /// Interrupts it, and what it says then.
+    /// Interrupts it, and returns its final report.
     fn ends(mut self) -> Value {
         let pid = i32::try_from(self.child.0.id()).unwrap();
         kill(Pid::from_raw(pid), Signal::SIGINT).unwrap();
@@ -155,31 +158,29 @@ impl Forwarding {
     }
 }
 
-/// Half of what there is to be said goes over a connection, and then whoever holds it resets it: it is closed while
-/// something is there that nobody has read.
-fn say_half(mut stream: &TcpStream) {
+fn send_half(mut stream: &TcpStream) {
     stream.write_all(b"half").unwrap();
 }
 
-fn hear_half(mut stream: &TcpStream) {
+fn receive_half(mut stream: &TcpStream) {
     let mut half = [0; 4];
     stream.read_exact(&mut half).unwrap();
     assert_eq!(&half, b"half");
 }
 
+/// Closes a connection with unread data, which resets it.
 fn reset(stream: TcpStream) {
     stream.peek(&mut [0]).unwrap();
     drop(stream);
 }
 
-/// Reads to the end, which is none.
 fn is_reset(mut stream: TcpStream) {
-    let error = stream.read_to_end(&mut Vec::new()).expect_err("it looks whole");
+    let error = stream.read_to_end(&mut Vec::new()).expect_err("a regular end");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
 }
 
 #[test]
-fn a_connection_that_breaks_at_one_end_is_reset_at_the_other() {
+fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
     let service = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = service.local_addr().unwrap().port();
     let first = Daemon::start::<&str>(&[]);
@@ -198,30 +199,30 @@ fn a_connection_that_breaks_at_one_end_is_reset_at_the_other() {
     };
 
     let (near, far) = pair();
-    say_half(&far);
-    hear_half(&near);
-    say_half(&near);
+    send_half(&far);
+    receive_half(&near);
+    send_half(&near);
     reset(far);
     is_reset(near);
 
     let (near, far) = pair();
-    say_half(&near);
-    hear_half(&far);
-    say_half(&far);
+    send_half(&near);
+    receive_half(&far);
+    send_half(&far);
     reset(near);
     is_reset(far);
 
-    // Whoever is told to stop cuts off what is under way, and that is no end either.
+    // An interrupt resets open connections too.
     let (near, far) = pair();
-    say_half(&far);
-    hear_half(&near);
+    send_half(&far);
+    receive_half(&near);
     assert_eq!(forwarding.ends()["failed"], 2);
     is_reset(near);
     is_reset(far);
 }
 
 #[test]
-fn a_peer_that_was_lost_is_connected_to_again_and_its_paths_are_told() {
+fn forwarding_reconnects_to_a_restarted_peer_and_reports_all_paths() {
     let dir = tempfile::tempdir().unwrap();
     let service = backwards();
     let first = Daemon::start::<&str>(&[]);
@@ -238,19 +239,22 @@ fn a_peer_that_was_lost_is_connected_to_again_and_its_paths_are_told() {
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
     let mut daemon = Daemon::start_at(&address, &arguments);
     assert_eq!(daemon.id, id);
-    // The first one to ask is the one that finds out that the peer was lost.
+    // The first request detects that the peer was lost.
     assert_eq!(ask(&forwarding.at, b"reviled"), b"deliver");
-    // And that it does not even know that it was.
+    // A killed process leaves connections that the next one does not know.
     daemon.kill();
     let _daemon = Daemon::start_at(&address, &arguments);
     assert_eq!(ask(&forwarding.at, b"stressed"), b"desserts");
-    let told = forwarding.ends();
+    let report = forwarding.ends();
     assert_eq!(
-        (&told["connections"], &told["failed"]),
+        (&report["connections"], &report["failed"]),
         (&3.into(), &0.into()),
-        "{told}"
+        "{report}"
     );
-    let paths = told["paths"].as_array().unwrap();
+    let paths = report["paths"].as_array().unwrap();
     let found = paths.iter().filter(|path| path["kind"].is_string()).count();
-    assert!(found >= 2 && paths.last().unwrap()["kind"].is_string(), "{told}");
+    assert!(
+        found >= 2 && paths.last().unwrap()["kind"].is_string(),
+        "{report}"
+    );
 }

@@ -1,9 +1,8 @@
-//! What hostile peers can do: cost a node a counter, some time and a bounded amount of memory, and nothing else.
+//! Malicious peers cost a node only some time and a limited amount of memory.
 //!
-//! The daemons are real. The attackers live in the test: members of the network with keys of their own, and plain QUIC
-//! clients that keep to nothing. Where memory and time are measured, one test runs at a time, and `--nocapture` shows
-//! the figures.
-#![allow(clippy::print_stdout, reason = "figures are told with --nocapture")]
+//! The daemons are real processes. The attackers run in the test, as nodes of the network or as plain QUIC clients.
+//! Tests that measure memory and time run one at a time; `--nocapture` shows their figures.
+#![allow(clippy::print_stdout, reason = "--nocapture shows the figures")]
 
 pub(crate) mod attackers;
 mod floods;
@@ -21,13 +20,13 @@ use std::time::Duration;
 use self::honest::Honest;
 use crate::process::Daemon;
 
-/// Memory that an attack may cost a daemon, beyond what it had after a warm-up.
+/// Limit on the growth of a daemon's memory after the warm-up.
 const MOST_GROWTH_KIB: u64 = 64 * 1024;
 
-/// Honest requests under attack, so that their 99th percentile says something.
+/// Honest requests during an attack that a 99th percentile needs.
 const LEAST_ASKED: usize = 100;
 
-/// Measures one daemon under attack; only one at a time, so that the figures mean something.
+/// Measures a daemon under attack. Only one test does so at a time.
 struct Trial {
     daemon: Daemon,
     honest: Honest,
@@ -37,7 +36,7 @@ struct Trial {
 }
 
 impl Trial {
-    /// A daemon, and an honest peer that asks it all the time from now on.
+    /// Starts a daemon, and an honest peer that sends requests at a constant rate.
     async fn begin() -> Self {
         static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let alone = ALONE.lock().await;
@@ -52,24 +51,23 @@ impl Trial {
         }
     }
 
-    /// The end of the warm-up: what memory and time are now is compared with what they are in the end.
+    /// Ends the warm-up: memory and latency at this time are the baseline.
     async fn measure(&mut self) {
         self.quiet = self.honest.quiet().await;
         self.resident = self.daemon.kib("VmRSS");
     }
 
-    /// Whether the honest peer has asked often enough under this attack to say anything about it. On a fast machine one
-    /// round of an attack is over before that.
+    /// Whether there were enough honest requests. On a fast machine, an attack must be repeated for that.
     fn has_seen_enough(&self) -> bool {
         self.honest.asked() >= 2 * LEAST_ASKED
     }
 
-    /// The honest peer got all of its answers in time, and memory has stayed within its bound even at its peak.
+    /// Checks that all honest requests were answered in time, and that peak memory has stayed within its limit.
     async fn judge(self, attack: &str) {
         self.judge_with(attack, 0).await;
     }
 
-    /// The same, but so many of a hundred honest requests may have been refused as too many.
+    /// The same, but `busy` percent of the honest requests may have been refused as Busy.
     async fn judge_with(mut self, attack: &str, busy: usize) {
         let under = self.honest.so_far().await;
         let (peak, after) = (self.daemon.kib("VmHWM"), self.daemon.kib("VmRSS"));
@@ -83,6 +81,6 @@ impl Trial {
         assert!(under.p99 <= bound, "{under}, more than {bound:?}");
         assert_eq!(under.failed, 0, "honest requests failed: {under}");
         assert!(100 * under.busy <= busy * under.count, "{under}");
-        assert!(under.count >= LEAST_ASKED, "{under}: too few to say anything");
+        assert!(under.count >= LEAST_ASKED, "{under}: too few requests");
     }
 }

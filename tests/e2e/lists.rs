@@ -1,4 +1,4 @@
-//! Many keys by one command: several names, or a list of them.
+//! Commands with several files or keys, or a list of them.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::process::{Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until};
 
-/// The objects of a command that succeeded: one for each key, and the last.
+/// The objects that a command has printed: one for each key, and the last one.
 fn objects(text: &str) -> (Vec<Value>, Value) {
     let mut all: Vec<Value> = text
         .lines()
@@ -22,7 +22,7 @@ fn objects(text: &str) -> (Vec<Value>, Value) {
     (all, last)
 }
 
-/// Files of these sizes, each of bytes of its own.
+/// Creates files of these sizes with different contents.
 fn files(dir: &Path, sizes: &[usize]) -> Vec<String> {
     let write = |(n, size): (usize, &usize)| {
         let file = dir.join(format!("file {n}"));
@@ -38,7 +38,7 @@ fn files(dir: &Path, sizes: &[usize]) -> Vec<String> {
 }
 
 #[test]
-fn what_put_prints_of_many_files_is_the_list_that_get_and_provide_read() {
+fn get_and_provide_read_the_output_of_put() {
     let dir = tempfile::tempdir().unwrap();
     let daemons = Daemon::network(3);
     let at = format!("--bootstrap={}", daemons[0].address);
@@ -67,9 +67,9 @@ fn what_put_prints_of_many_files_is_the_list_that_get_and_provide_read() {
     let key = dir.path().join("key");
     run(&["key", "new", "--out", path(&key)]).text();
     let provide = ["provide", &at, "--key", path(&key), "--list", "-"];
-    let told = run_with_input(&provide, printed.as_bytes()).text();
+    let report = run_with_input(&provide, printed.as_bytes()).text();
     let first = printed.lines().next().unwrap().split_once("  ").unwrap().0;
-    assert!(told.lines().count() == 6 && told.lines().any(|line| line == first));
+    assert!(report.lines().count() == 6 && report.lines().any(|line| line == first));
     run(&["providers", first, &at]).text();
     let withdrawn = run_with_input(
         &[&provide[..], &["--withdraw", "--json"]].concat(),
@@ -84,7 +84,7 @@ fn what_put_prints_of_many_files_is_the_list_that_get_and_provide_read() {
 }
 
 #[test]
-fn encrypted_files_of_a_list_come_back_by_the_list_and_programs_get_an_object_for_each() {
+fn encrypted_files_of_a_list_are_fetched_and_json_has_an_object_for_each() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -131,7 +131,7 @@ fn encrypted_files_of_a_list_come_back_by_the_list_and_programs_get_an_object_fo
 }
 
 #[test]
-fn one_that_fails_stops_no_other_and_is_told_by_name() {
+fn one_failed_file_is_named_and_stops_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -176,7 +176,7 @@ fn one_that_fails_stops_no_other_and_is_told_by_name() {
 }
 
 #[test]
-fn a_mistake_in_a_list_is_told_with_its_line_and_nothing_is_done() {
+fn an_invalid_line_of_a_list_is_named_and_nothing_is_done() {
     let dir = tempfile::tempdir().unwrap();
     let at = "--bootstrap=127.0.0.1:9";
     let key_file = dir.path().join("key");
@@ -194,9 +194,9 @@ fn a_mistake_in_a_list_is_told_with_its_line_and_nothing_is_done() {
         ),
         (&get, format!("{key}\nnonsense\n"), "line 2"),
         (&get, format!("{key} ..\n"), "not the name of a file"),
-        (&get, format!("{key} a\n{key} a\n"), "same place as line 1"),
+        (&get, format!("{key} a\n{key} a\n"), "same path as line 1"),
         (&provide, format!("{key}\n\n{key}0\n"), "line 3"),
-        (&provide, "\n".to_owned(), "no line"),
+        (&provide, "\n".to_owned(), "is empty"),
     ] {
         let sentence = run_with_input(arguments, list.as_bytes()).failure(2);
         assert!(sentence.contains(says), "{sentence}");
@@ -210,7 +210,7 @@ fn a_mistake_in_a_list_is_told_with_its_line_and_nothing_is_done() {
 }
 
 #[test]
-fn who_stays_announces_again_before_the_end_and_withdraws_when_told_to_stop() {
+fn provide_with_stay_renews_announcements_and_withdraws_them_at_the_end() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -256,7 +256,7 @@ fn who_stays_announces_again_before_the_end_and_withdraws_when_told_to_stop() {
 }
 
 #[test]
-fn files_of_any_name_and_pipes_are_stored_and_come_back_under_their_names() {
+fn files_with_any_name_and_pipes_are_stored_and_fetched() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -271,7 +271,7 @@ fn files_of_any_name_and_pipes_are_stored_and_come_back_under_their_names() {
     for name in &names {
         fs::write(dir.path().join(name), name.as_os_str().as_bytes()).unwrap();
     }
-    // A pipe is opened once, and larger than a single record.
+    // A pipe can be opened only once. Its content is larger than a record.
     let pipe = dir.path().join("pipe");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let content = noise(1, 100_000);
@@ -302,7 +302,7 @@ fn files_of_any_name_and_pipes_are_stored_and_come_back_under_their_names() {
 }
 
 #[test]
-fn a_file_that_grows_and_one_without_a_size_are_stored_whole_among_others() {
+fn growing_files_and_files_without_a_size_are_stored_completely() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -322,7 +322,7 @@ fn a_file_that_grows_and_one_without_a_size_are_stored_whole_among_others() {
         ])
         .spawn()
         .unwrap();
-    // It has seen all files, and reads the first.
+    // The command has checked all files, and reads the first.
     let mut options = fs::File::options();
     options.write(true).custom_flags(nix::libc::O_NONBLOCK);
     let mut writer = None;

@@ -1,6 +1,6 @@
-//! The `kad-node` command as a person or a script meets it: real processes, real sockets on loopback.
+//! End-to-end tests of the `kad-node` command: real processes and sockets on loopback.
 //!
-//! Nothing here sleeps to synchronise. Whoever waits reads an output of a process, and gives up at a deadline.
+//! No test sleeps to synchronise. Tests wait for output of a process, up to a deadline.
 
 #[path = "../history/check.rs"]
 mod check;
@@ -17,9 +17,9 @@ mod faults;
 mod files;
 mod forwarding;
 mod hostile;
-mod keeping;
 mod lists;
 mod outcome;
+mod pinning;
 mod policy;
 mod process;
 mod reaching;
@@ -27,5 +27,6 @@ mod refusals;
 mod repair;
 mod restart;
 mod silence;
+mod status;
 mod strangers;
 mod testnet;

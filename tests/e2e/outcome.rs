@@ -1,10 +1,9 @@
-//! What a command left behind, and what every outcome must look like.
+//! The output of a command that has ended, and the format that it must have.
 
 use std::process::ExitStatus;
 
 use serde_json::Value;
 
-/// A command that has ended.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) status: ExitStatus,
@@ -13,7 +12,7 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    /// Standard output of a command that succeeded without a word on standard error.
+    /// Standard output of a command that succeeded and printed nothing to standard error.
     #[track_caller]
     pub(crate) fn text(self) -> String {
         assert_eq!(self.status.code(), Some(0), "{self:?}");
@@ -34,18 +33,17 @@ impl Outcome {
         value
     }
 
-    /// The sentence of a command that failed with this exit status, after checking that it is one sentence. With
-    /// `--json`, standard output must say the same.
+    /// The only error of a command that failed with this exit status. With `--json`, standard output must have it too.
     #[track_caller]
     pub(crate) fn failure(self, code: i32) -> String {
         assert_eq!(self.status.code(), Some(code), "{self:?}");
-        let sentences: Vec<&str> = self
+        let errors: Vec<&str> = self
             .stderr
             .lines()
             .filter_map(|line| line.strip_prefix("error: "))
             .collect();
-        let &[sentence] = sentences.as_slice() else {
-            panic!("not one sentence: {self:?}");
+        let &[sentence] = errors.as_slice() else {
+            panic!("not one error: {self:?}");
         };
         if !self.stdout.is_empty() {
             let stdout = std::str::from_utf8(&self.stdout).unwrap();

@@ -1,4 +1,4 @@
-//! What a daemon does not want: the operator's list, and a node that stores nothing for others.
+//! Deny lists, and nodes that store nothing for other nodes.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 
 use crate::process::{Daemon, run, run_with_input};
 
-/// Puts a value through a daemon and says under which key.
+/// Stores a value through a daemon, and returns its key.
 fn put(daemon: &Daemon, value: &[u8]) -> String {
     let put = run_with_input(&["put", "--bootstrap", &daemon.address, "--json", "-"], value).json();
     put["key"].as_str().unwrap().to_owned()
@@ -26,7 +26,7 @@ fn is_served(daemon: &Daemon, key: &str) -> bool {
 }
 
 #[test]
-fn what_the_list_denies_is_removed_refused_and_not_served() {
+fn denied_records_are_removed_refused_and_not_served() {
     let dir = tempfile::tempdir().unwrap();
     let (list, data) = (dir.path().join("denied"), dir.path().join("data"));
     let owner = dir.path().join("owner");
@@ -74,16 +74,16 @@ fn what_the_list_denies_is_removed_refused_and_not_served() {
     assert_eq!(write(b"hello", &bootstrap).json()["copies"], 1);
     assert!(is_served(&daemon, &unwanted) && is_served(&daemon, &wanted) && read(&bootstrap));
 
-    // A list that cannot be used changes nothing.
+    // An invalid list changes nothing.
     fs::write(&list, format!("{unwanted}\nsomebody {publisher}\n")).unwrap();
     daemon.signal(Signal::SIGHUP);
     daemon.logs("line 2 begins with 'somebody'");
-    daemon.logs("the list from before stays");
+    daemon.logs("the previous list stays in effect");
     assert!(is_served(&daemon, &unwanted));
 
     fs::write(&list, format!("{unwanted} # by order\npublisher {publisher}\n")).unwrap();
     daemon.signal(Signal::SIGHUP);
-    daemon.logs("the deny-list was read again entries=2 removed=2");
+    daemon.logs("the deny list was reloaded entries=2 removed=2");
     assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
     let refused = run_with_input(&["put", "--bootstrap", &bootstrap, "--json", "-"], b"unwanted");
     assert!(refused.failure(1).contains("acknowledged"));
@@ -94,10 +94,10 @@ fn what_the_list_denies_is_removed_refused_and_not_served() {
     );
     let (code, last) = daemon.stop(Signal::SIGTERM);
     assert_eq!((code, last["records"].as_u64()), (Some(0), Some(1)));
-    // A put is tried several times.
+    // `put` tries several times.
     assert!(last["refused"]["denied"].as_u64() >= Some(2), "{last}");
 
-    // Without the list both may come back; with it they are removed before anybody is served.
+    // Without the list, the value can be stored again. With it, it is removed at the start.
     let nothing = dir.path().join("nothing");
     fs::write(&nothing, "").unwrap();
     let daemon = Daemon::start(&arguments(&nothing));
@@ -110,16 +110,16 @@ fn what_the_list_denies_is_removed_refused_and_not_served() {
 }
 
 #[test]
-fn a_daemon_that_stores_nothing_for_others_routes_to_those_that_do() {
+fn a_daemon_without_storage_routes_to_those_that_store() {
     let mut storing = Daemon::start::<&str>(&[]);
-    let mut idle = Daemon::start(&["--store-nothing", "--bootstrap", &storing.address]);
+    let mut idle = Daemon::start(&["--no-store", "--bootstrap", &storing.address]);
     idle.logs("joined the network");
     storing.knows(&idle.id);
     let put = run_with_input(&["put", "--bootstrap", &idle.address, "--json", "-"], b"x").json();
     assert_eq!(put["copies"], 1, "{put}");
     assert_eq!(put["stored_at"][0]["id"], storing.id.as_str());
     let key = put["key"].as_str().unwrap();
-    assert!(is_served(&idle, key), "it leads to whoever has it");
+    assert!(is_served(&idle, key), "lookups through it find the value");
     let last = idle.stop(Signal::SIGTERM).1;
     assert_eq!(last["records"], 0);
     assert!(last["refused"]["stores_nothing"].as_u64() > Some(0), "{last}");

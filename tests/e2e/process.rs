@@ -1,4 +1,4 @@
-//! Daemons and commands as child processes, all ended when their test ends.
+//! Daemons and commands as child processes, which end with their test.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -15,15 +15,15 @@ use serde_json::Value;
 
 use crate::outcome::Outcome;
 
-/// No step of any test takes so long, even on a busy machine: the longest is a dial that nobody answers, 6 seconds.
+/// Limit on any step of a test. The longest is a dial without an answer, which takes 6 seconds.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The command under test, with nothing of the caller's environment that it would read.
+/// The command under test, without the variables of the environment that it reads.
 pub(crate) fn kad_node() -> Command {
     let binary = env!("CARGO_BIN_EXE_kad-node");
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // SIGHUP is the lowest bit. Under `nohup cargo test`, commands would ignore it too.
+    // SIGHUP is the lowest bit. Under `nohup cargo test`, commands inherit that it is ignored.
     if ignored.is_none_or(|mask| !mask.ends_with(['1', '3', '5', '7', '9', 'b', 'd', 'f'])) {
         return prepared(Command::new(binary));
     }
@@ -46,6 +46,8 @@ pub(crate) fn kad_node_under_nohup() -> Command {
 fn prepared(mut command: Command) -> Command {
     command
         .env_remove("KAD_BOOTSTRAP")
+        // Commands must not find the nodes of other tests.
+        .env("KAD_DATA", "")
         .env_remove("KAD_NETWORK")
         .env_remove("RUST_LOG")
         .stdin(Stdio::null())
@@ -72,7 +74,7 @@ pub(crate) fn finish(command: &mut Command) -> Outcome {
     outcome(command.spawn().unwrap())
 }
 
-/// Waits for a child, and for no longer than the deadline.
+/// Waits for a child, up to the deadline.
 pub(crate) fn outcome(mut child: Child) -> Outcome {
     let stdout = read_all(child.stdout.take().unwrap());
     let stderr = read_all(child.stderr.take().unwrap());
@@ -88,7 +90,7 @@ pub(crate) fn outcome(mut child: Child) -> Outcome {
     }
 }
 
-/// Looks again until something holds, and for no longer than the deadline.
+/// Repeats a check until it succeeds, up to the deadline.
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !holds() {
@@ -98,7 +100,7 @@ pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Lines that nobody has asked for yet; no test lets a daemon log as much.
+/// Limit on unread lines of a daemon; no test reaches it.
 const MAX_UNREAD_LINES: usize = 100_000;
 
 fn read_all(mut stream: impl Read + Send + 'static) -> Receiver<Vec<u8>> {
@@ -124,7 +126,6 @@ fn read_lines(stream: impl Read + Send + 'static) -> Receiver<String> {
     receiver
 }
 
-/// What a field of an answer says.
 #[track_caller]
 pub(crate) fn text(value: &Value) -> String {
     value
@@ -138,7 +139,7 @@ pub(crate) fn path(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Bytes without repetition, others for each seed.
+/// Pseudorandom bytes.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     blake3::Hasher::new()
@@ -148,7 +149,7 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     bytes
 }
 
-/// A `kad-node run` that has said who it is. Killed when dropped.
+/// A `kad-node run` that has printed its id and address. Killed when dropped.
 pub(crate) struct Daemon {
     child: Child,
     stdout: Receiver<String>,
@@ -156,7 +157,7 @@ pub(crate) struct Daemon {
     /// Everything logged so far, for the message of a failing test.
     log: Vec<String>,
     pub(crate) id: String,
-    /// Where it listens.
+    /// The address it listens on.
     pub(crate) address: String,
     pub(crate) network: String,
 }
@@ -178,10 +179,11 @@ impl Daemon {
         Self::command("run", listen, arguments)
     }
 
-    /// Starts one by another command than `run`.
+    /// Starts one with another command than `run`.
     pub(crate) fn command<S: AsRef<OsStr>>(command: &str, listen: &str, arguments: &[S]) -> Self {
         let mut child = kad_node()
-            .args([command, "--json", "--listen", listen])
+            .args(command.split(' '))
+            .args(["--json", "--listen", listen])
             .args(arguments)
             .env("RUST_LOG", "info,kad_node=debug")
             .spawn()
@@ -210,7 +212,7 @@ impl Daemon {
         }
     }
 
-    /// As many daemons as asked for, of which each knows the first, and the first knows all.
+    /// Starts daemons that know the first one, which knows all.
     pub(crate) fn network(count: usize) -> Vec<Self> {
         let mut daemons = vec![Self::start::<&str>(&[])];
         for _ in 1..count {
@@ -247,14 +249,14 @@ impl Daemon {
         }
     }
 
-    /// The last of the reports that it has printed and nobody has read yet.
+    /// The last unread report.
     pub(crate) fn last_report(&mut self) -> Option<Value> {
         let last = self.stdout.try_iter().last()?;
         let mut line: Value = serde_json::from_str(&last).unwrap();
         Some(line["report"].take())
     }
 
-    /// The next report that it prints.
+    /// The next report, without the unread ones.
     pub(crate) fn next_report(&mut self) -> Value {
         self.stdout.try_iter().for_each(drop);
         self.says()["report"].take()
@@ -264,7 +266,7 @@ impl Daemon {
     pub(crate) fn says(&self) -> Value {
         match self.stdout.recv_timeout(DEADLINE) {
             Ok(line) => serde_json::from_str(&line).unwrap(),
-            Err(error) => panic!("it says nothing: {error}"),
+            Err(error) => panic!("there is no output: {error}"),
         }
     }
 
@@ -289,7 +291,7 @@ impl Daemon {
         kill(Pid::from_raw(pid), signal).unwrap();
     }
 
-    /// Asks it to stop and returns its exit status and its last line.
+    /// Stops it, and returns its exit status and its last line.
     pub(crate) fn stop(mut self, signal: Signal) -> (Option<i32>, Value) {
         self.signal(signal);
         let mut last = None;
@@ -318,7 +320,7 @@ impl Daemon {
             .unwrap()
     }
 
-    /// Ends it as a power cut would end its process.
+    /// Kills it without notice.
     pub(crate) fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();

@@ -1,4 +1,4 @@
-//! `listen`, `connect` and `forward`: bytes between two commands that know of each other only an id.
+//! `listen` and `connect`.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -21,19 +21,19 @@ use crate::process::{
     Daemon, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
 };
 
-/// How long a listener may take for a whole test. Then it is killed, so that what waits for its words fails.
+/// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
 const LISTENS_FOR: Duration = Duration::from_secs(180);
 
-/// A `kad-node listen` that has said who it is. Killed when dropped.
+/// A `kad-node listen` that has printed its id. Killed when dropped.
 struct Listening {
     child: Child,
     stdin: Option<ChildStdin>,
     stdout: Option<BufReader<ChildStdout>>,
     stderr: BufReader<ChildStderr>,
     id: String,
-    /// What to connect to: its invitation, or its id if it admits by id.
+    /// Its invitation, or its id if it has none.
     peer: String,
-    /// Dropped with it, which ends the watch.
+    /// Dropping it ends the thread that would kill the child.
     _watched: mpsc::SyncSender<()>,
 }
 
@@ -76,14 +76,14 @@ impl Listening {
             peer: String::new(),
             _watched: watched,
         };
-        let told = listening.says();
-        listening.id = text(&told["id"]);
-        let admits = if told["invitation"].is_string() {
+        let report = listening.says();
+        listening.id = text(&report["id"]);
+        let admits = if report["invitation"].is_string() {
             "invitation"
         } else {
             "id"
         };
-        listening.peer = text(&told[admits]);
+        listening.peer = text(&report[admits]);
         listening
     }
 
@@ -114,7 +114,7 @@ impl Listening {
         self.child.wait().unwrap().code()
     }
 
-    /// The same of one that fails, with the sentence that it gives.
+    /// Waits for its failure, and returns the error.
     fn fails(mut self) -> String {
         let mut rest = String::new();
         self.stderr.read_to_string(&mut rest).unwrap();
@@ -131,13 +131,13 @@ impl Drop for Listening {
     }
 }
 
-/// The object that a command whose output is the peer's prints last on standard error.
+/// The last object that `listen` or `connect` has printed to standard error.
 fn object(stderr: &str) -> Value {
     serde_json::from_str(stderr.lines().last().unwrap_or_default()).unwrap_or_else(|_| panic!("{stderr}"))
 }
 
 #[test]
-fn a_hangup_ends_no_command_under_nohup() {
+fn a_command_under_nohup_survives_sighup() {
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::spawn(&mut kad_node_under_nohup(), &daemon, &[]);
     let pid = Pid::from_raw(i32::try_from(listening.child.id()).unwrap());
@@ -149,7 +149,7 @@ fn a_hangup_ends_no_command_under_nohup() {
 }
 
 #[test]
-fn two_pipes_meet_by_an_id_and_each_direction_ends_by_itself() {
+fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::start(&daemon, &[]);
     let (question, answer) = (noise(1, 3_000_000), noise(2, 1_000_000));
@@ -163,7 +163,7 @@ fn two_pipes_meet_by_an_id_and_each_direction_ends_by_itself() {
         let question = question.clone();
         thread::spawn(move || {
             stdin.write_all(&question).unwrap();
-            // It ends here, and the answer is still to come.
+            // This direction ends, and the answer follows.
             drop(stdin);
         })
     };
@@ -175,27 +175,28 @@ fn two_pipes_meet_by_an_id_and_each_direction_ends_by_itself() {
     let connected = connecting.join().unwrap();
     assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
     assert!(connected.stdout == answer);
-    let told = object(&connected.stderr);
-    assert_eq!(told["peer"], listening.id.as_str());
+    let report = object(&connected.stderr);
+    assert_eq!(report["peer"], listening.id.as_str());
     assert_eq!(
-        (&told["sent"], &told["received"]),
+        (&report["sent"], &report["received"]),
         (&3_000_000.into(), &1_000_000.into())
     );
-    assert_eq!(told["paths"][0]["kind"], "lan", "{told}");
+    assert_eq!(report["paths"][0]["kind"], "lan", "{report}");
     assert!(
-        told["found_ms"].as_f64().is_some() && told["connected_ms"].as_f64() >= told["found_ms"].as_f64()
+        report["found_ms"].as_f64().is_some()
+            && report["connected_ms"].as_f64() >= report["found_ms"].as_f64()
     );
-    assert!(told["first_byte_ms"].as_f64() >= told["connected_ms"].as_f64());
-    let told = listening.says();
+    assert!(report["first_byte_ms"].as_f64() >= report["connected_ms"].as_f64());
+    let report = listening.says();
     assert_eq!(
-        (&told["sent"], &told["received"]),
+        (&report["sent"], &report["received"]),
         (&1_000_000.into(), &3_000_000.into())
     );
     assert_eq!(listening.ends(), Some(0));
 }
 
 #[test]
-fn a_listener_that_keeps_on_serves_the_next_and_turns_away_whom_it_does_not_want() {
+fn a_listener_with_keep_serves_several_peers_and_refuses_strangers() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("friend.key");
     let friend = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
@@ -215,14 +216,14 @@ fn a_listener_that_keeps_on_serves_the_next_and_turns_away_whom_it_does_not_want
     assert_eq!(stranger.status.code(), Some(1), "{}", stranger.stderr);
     let error = text(&object(&stranger.stderr)["error"]);
     assert!(error.contains("--from"), "{error}");
-    // What is not listened for is told, and not waited for.
+    // For another protocol, there is an error at once.
     let wrong = run_with_input(&["connect", &id, "other/1", &at, "--key", path(&key)], b"");
     assert_eq!(wrong.status.code(), Some(1));
     assert!(wrong.stderr.contains("listens for other/1"), "{}", wrong.stderr);
 }
 
 #[test]
-fn a_one_way_transfer_in_a_terminal_ends_by_itself_at_both_ends() {
+fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let photos = noise(1, 2_000_000);
@@ -251,10 +252,10 @@ fn a_one_way_transfer_in_a_terminal_ends_by_itself_at_both_ends() {
 }
 
 #[test]
-fn a_pipe_whose_output_takes_no_more_fails_at_both_ends_with_the_reason() {
+fn a_full_output_fails_both_ends_of_a_pipe_with_the_reason() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    // Less than all buffers on the way hold, and much more.
+    // Less than the buffers on the way hold, and much more.
     for size in [1, 5_000_000] {
         let sends = |to: &Listening| {
             let sent = piped(&["connect", &to.peer, "--json", &at], noise(1, size));
@@ -264,13 +265,13 @@ fn a_pipe_whose_output_takes_no_more_fails_at_both_ends_with_the_reason() {
         let full = File::options().write(true).open("/dev/full").unwrap();
         let listening = Listening::between(&daemon, &[], Stdio::null(), full.into());
         let (there, here) = (sends(&listening), listening.fails());
-        assert!(there.starts_with("the output there takes no more"), "{there}");
+        assert!(there.starts_with("the peer cannot write its output"), "{there}");
         assert!(
             there.contains("No space left") && here.contains("No space left"),
             "{here}"
         );
 
-        // Whoever read what the listener prints has gone away.
+        // The reader of the listener's output has closed it.
         let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
         drop(listening.stdout.take());
         let (there, here) = (sends(&listening), listening.fails());
@@ -282,10 +283,10 @@ fn a_pipe_whose_output_takes_no_more_fails_at_both_ends_with_the_reason() {
 }
 
 #[test]
-fn a_pipe_that_is_cut_in_the_middle_fails_at_both_ends() {
+fn an_interrupted_pipe_fails_at_both_ends() {
     let daemon = Daemon::start::<&str>(&[]);
     for is_sender_cut in [true, false] {
-        // Its input has ended already, as with </dev/null.
+        // Its input has ended, as with </dev/null.
         let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
         let mut child = kad_node()
             .args(listening.call(&daemon))
@@ -324,7 +325,7 @@ fn a_listener_admits_only_the_peer_that_has_its_invitation() {
         );
         assert_eq!((stranger.status.code(), stranger.stdout.len()), (Some(1), 0));
         assert!(
-            stranger.stderr.contains("is not let in there"),
+            stranger.stderr.contains("the peer does not admit this id"),
             "{}",
             stranger.stderr
         );
@@ -337,7 +338,7 @@ fn a_listener_admits_only_the_peer_that_has_its_invitation() {
 }
 
 #[test]
-fn who_is_not_let_in_is_told_so_and_a_public_key_in_place_of_an_id_is_explained() {
+fn a_refused_peer_gets_the_reason_and_a_public_key_in_place_of_an_id_is_explained() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("friend.key");
     let friend = run(&["key", "new", "--out", path(&key), "--json"]).json();
@@ -351,7 +352,7 @@ fn who_is_not_let_in_is_told_so_and_a_public_key_in_place_of_an_id_is_explained(
         let refused = [&["connect", &listening.id, &at, "--key", path(&key)], to].concat();
         let refused = piped(&refused, b"let me in".to_vec());
         assert_eq!(refused.status.code(), Some(1), "{}", refused.stderr);
-        let why = format!("this id ({id}) is not let in there");
+        let why = format!("the peer does not admit this id, {id}");
         assert!(refused.stderr.contains(&why), "{}", refused.stderr);
         assert!(
             refused.stderr.contains(&format!("this is {id}")),
@@ -359,30 +360,30 @@ fn who_is_not_let_in_is_told_so_and_a_public_key_in_place_of_an_id_is_explained(
             refused.stderr
         );
     }
-    let mut told = String::new();
-    while !told.contains(&id) {
-        told.clear();
+    let mut report = String::new();
+    while !report.contains(&id) {
+        report.clear();
         assert!(
-            listening.stderr.read_line(&mut told).unwrap() > 0,
-            "it says nothing of it"
+            listening.stderr.read_line(&mut report).unwrap() > 0,
+            "there is no message about it"
         );
     }
-    assert!(told.contains("--from names its public key"), "{told}");
+    assert!(report.contains("--from names its public key"), "{report}");
 }
 
-/// Runs a command to its end, with an input that it need not read.
+/// Runs a command to its end, with input that it may leave unread.
 fn piped(arguments: &[&str], input: Vec<u8>) -> Outcome {
     let mut child = kad_node().args(arguments).stdin(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     thread::spawn(move || {
-        // One that has ended takes no more.
+        // This fails if the command ends first.
         let _ = stdin.write_all(&input);
     });
     outcome(child)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_that_opens_nothing_does_not_keep_a_listener_from_others() {
+async fn a_peer_that_opens_no_stream_does_not_block_a_listener() {
     let daemon = Daemon::start::<&str>(&[]);
     let mut listening = Listening::start(&daemon, &["--from=anyone"]);
     let stranger = Node::builder()
@@ -394,14 +395,14 @@ async fn a_stranger_that_opens_nothing_does_not_keep_a_listener_from_others() {
     stranger.joined().await.unwrap();
     let id: kad_core::NodeId = listening.id.parse().unwrap();
     let protocol: Protocol = "nautilus-kad/pipe/2".parse().unwrap();
-    // A card is out some time after its node has said its id.
+    // A node publishes its addresses some time after it has printed its id.
     let silent = loop {
         match stranger.connect(id, protocol.clone()).await {
             Err(ConnectError::NotFound { .. }) => tokio::time::sleep(Duration::from_millis(100)).await,
             connected => break connected.unwrap(),
         }
     };
-    // It is the first in the queue.
+    // The silent peer is the first in the queue.
     let at = format!("--bootstrap={}", daemon.address);
     let arguments = ["connect".to_owned(), listening.peer.clone(), at];
     drop(listening.stdin.take());
@@ -414,7 +415,7 @@ async fn a_stranger_that_opens_nothing_does_not_keep_a_listener_from_others() {
 }
 
 #[test]
-fn who_cannot_be_connected_to_is_told_with_what_to_do() {
+fn failed_connections_are_explained_with_a_remedy() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("own.key");
     let own = text(&run(&["key", "new", "--out", path(&key), "--json"]).json()["id"]);
@@ -455,14 +456,14 @@ fn who_cannot_be_connected_to_is_told_with_what_to_do() {
 
 #[test]
 fn nodes_of_one_network_find_each_other_without_a_bootstrap_node() {
-    // Others may run this test on the same machine.
+    // The same test may run twice on this machine.
     let network = format!("neighbours of {}", std::process::id());
     let arguments = ["--mdns", "--network", &network];
     let mut first = Daemon::start(&arguments);
     let second = Daemon::start(&arguments);
     first.knows(&second.id);
     let mut other = Daemon::start(&["--mdns", "--network", &format!("not {network}")]);
-    other.logs("no bootstrap node is known, and none was heard");
+    other.logs("no other node is known yet");
     let mut deaf = Daemon::start(&["--no-mdns", "--network", &network]);
-    deaf.logs("no bootstrap node is known, and none was heard");
+    deaf.logs("no other node is known yet");
 }

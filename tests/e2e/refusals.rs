@@ -1,4 +1,4 @@
-//! Bad input: one sentence, the right exit status, nothing overwritten.
+//! Invalid input: one error message, exit status 2, and no changed files.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -9,7 +9,7 @@ use crate::process::{Daemon, path, run, run_with_input};
 
 const KEY: &str = "abababababababababababababababababababababababababababababababab";
 
-/// Checks the exit status, that the sentence is in JSON too, and what it says.
+/// Checks that a command is refused, with an error that has these parts, also as JSON.
 #[track_caller]
 fn refused(arguments: &[&str], says: &[&str]) {
     let outcome = run(&[arguments, &["--json"]].concat());
@@ -52,7 +52,7 @@ fn files_that_cannot_be_read_or_written() {
 }
 
 #[test]
-fn words_that_are_none_of_ours() {
+fn invalid_arguments() {
     refused(&["get", "xyz", "-o", "out"], &["64 hexadecimal digits"]);
     refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
@@ -67,15 +67,12 @@ fn words_that_are_none_of_ours() {
     refused(&["get", KEY, "--bootstrap", "host"], &["port is missing"]);
     refused(&["ping", "::1:9"], &["brackets"]);
     refused(&["put", "-", "--ttl", "soon"], &["24h"]);
-    refused(&["put", "-", "--ttl", "0s"], &["second"]);
+    refused(&["put", "-", "--ttl", "0s"], &["1s"]);
     refused(&["put", "-", "--quorum", "0"], &["1..=32"]);
-    refused(
-        &["put-mutable", "-", "--salt", &"s".repeat(65)],
-        &["64 are the most"],
-    );
+    refused(&["put-mutable", "-", "--salt", &"s".repeat(65)], &["limit is 64"]);
     refused(
         &["provide", KEY, "--payload", &"p".repeat(1025)],
-        &["1024 are the most"],
+        &["limit is 1024"],
     );
     refused(
         &["put-mutable", "-", "--salt", "a"],
@@ -88,7 +85,7 @@ fn words_that_are_none_of_ours() {
 }
 
 #[test]
-fn nobody_to_begin_with() {
+fn no_bootstrap_node() {
     refused(
         &["put", "-"],
         &["no bootstrap node is known", "--bootstrap", "KAD_BOOTSTRAP"],
@@ -105,17 +102,17 @@ fn a_bootstrap_node_that_does_not_answer() {
     let at = silent.local_addr().unwrap().to_string();
     refused(
         &["closest", KEY, "--bootstrap", &at],
-        &[&at, "nobody answered", "check that it runs"],
+        &[&at, "no answer", "check that it runs"],
     );
 }
 
 #[test]
-fn a_node_that_does_not_answer_a_ping_is_told_with_exit_status_1() {
+fn a_ping_without_an_answer_gives_exit_status_1() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let at = silent.local_addr().unwrap().to_string();
     let sentence = run(&["ping", &at, "--json"]).failure(1);
     assert!(
-        sentence.contains(&at) && sentence.contains("nobody answered"),
+        sentence.contains(&at) && sentence.contains("no answer"),
         "{sentence}"
     );
 }
@@ -136,7 +133,7 @@ fn another_network_and_another_node() {
 }
 
 #[test]
-fn values_and_lives_that_the_network_does_not_allow() {
+fn values_and_lifetimes_above_the_limits_of_the_network() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
     let dir = tempfile::tempdir().unwrap();
@@ -186,10 +183,10 @@ fn a_data_directory_that_is_a_file() {
 }
 
 #[test]
-fn records_that_the_system_does_not_open() {
+fn a_records_file_that_cannot_be_opened() {
     let dir = tempfile::tempdir().unwrap();
     let records = dir.path().join("records.redb");
-    // Root may open all files, but no link to itself.
+    // A link to itself cannot be opened, even by root.
     std::os::unix::fs::symlink(&records, &records).unwrap();
     refused(
         &["run", "--listen", "127.0.0.1:0", "--data", path(dir.path())],
@@ -209,8 +206,10 @@ fn a_data_directory_in_use() {
 }
 
 #[test]
-fn two_roles_at_once() {
-    refused(&["run", "--role", "server", "--read-only"], &["--read-only"]);
+fn an_unknown_role() {
+    let refused = run(&["run", "--role", "king"]);
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert!(refused.stderr.contains("auto, server, client"), "{refused:?}");
 }
 
 #[test]
@@ -218,18 +217,11 @@ fn a_config_file_with_mistakes() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
     for (text, says) in [
-        ("read_only = true\nport = 4000\n", ["line 2", "listen"]),
+        ("relay = true\nport = 4000\n", ["line 2", "listen"]),
         ("[intervals]\nrefresh = \"soon\"\n", ["line 2", "24h"]),
         ("[parameters]\nk = 0\n", ["parameters.k", "1 to 32"]),
-        (
-            "role = \"king\"\n",
-            ["line 1", "\"auto\", \"server\" or \"client\""],
-        ),
-        (
-            "role = \"server\"\nread_only = true\n",
-            ["read_only = true is role = \"client\"", "only one"],
-        ),
-        ("table = \"one-hop\"\n", ["line 1", "\"kademlia\" or \"full\""]),
+        ("role = \"king\"\n", ["line 1", "`auto`, `server`, `client`"]),
+        ("table = \"one-hop\"\n", ["line 1", "`kademlia` or `full`"]),
         (
             "[limits]\ntable_contacts = 0\n",
             ["limits.table_contacts", "1 to 49152"],
@@ -293,7 +285,7 @@ fn a_deny_list_with_mistakes() {
 }
 
 #[test]
-fn damaged_keys_are_left_as_they_are() {
+fn damaged_key_files_are_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
@@ -328,7 +320,7 @@ fn damaged_keys_are_left_as_they_are() {
 }
 
 #[test]
-fn a_damaged_store_is_left_as_it_is() {
+fn a_damaged_store_is_not_changed() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
@@ -339,6 +331,6 @@ fn a_damaged_store_is_left_as_it_is() {
         fs::write(&store, damage).unwrap();
         let arguments = ["run", "--listen", "127.0.0.1:0", "--data", path(dir.path())];
         refused(&arguments, &["store", "--data"]);
-        assert_eq!(fs::read(&store).unwrap(), damage, "it was changed");
+        assert_eq!(fs::read(&store).unwrap(), damage, "the store was changed");
     }
 }

@@ -1,4 +1,4 @@
-//! Records stay where they belong while daemons are killed, start and leave.
+//! Records move to the closest nodes while daemons are killed, start and stop.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,13 +10,14 @@ use nix::sys::signal::Signal;
 
 use crate::process::{DEADLINE, Daemon};
 
-/// Holders of a value, so that ten daemons are more than a region.
+/// Replicas of a value, fewer than there are daemons.
 const K: usize = 4;
 const VALUES: usize = 60;
 
-/// Daemons with a disk each, which all know the first. `interval` is that of repair.
+/// Daemons with a data directory each, which all know the first.
 struct Network {
     disks: tempfile::TempDir,
+    /// Interval of repair.
     interval: &'static str,
     daemons: Vec<Daemon>,
     started: usize,
@@ -31,7 +32,7 @@ impl Network {
             started: 0,
         };
         let text = format!(
-            "[parameters]\nk = {K}\n[intervals]\nrefresh = \"1s\"\nrepair = \"{interval}\"\nfirst_repair = \"{interval}\"\n",
+            "[parameters]\nk = {K}\n[intervals]\nrefresh = \"1s\"\nrepair = \"{interval}\"\n",
             interval = network.interval
         );
         std::fs::write(network.config(), text).unwrap();
@@ -43,7 +44,7 @@ impl Network {
         self.disks.path().join("kad-node.toml")
     }
 
-    /// One more, with an empty disk.
+    /// Starts another daemon with an empty data directory.
     fn start(&mut self) {
         let disk = self.disks.path().join(self.started.to_string());
         self.started += 1;
@@ -79,7 +80,7 @@ impl Network {
         node
     }
 
-    /// The keys of values that a client has put.
+    /// Stores values, and returns their keys.
     async fn filled(&self) -> Vec<Key> {
         let node = self.client().await;
         let mut keys = Vec::new();
@@ -100,7 +101,7 @@ impl Network {
         node.shutdown().await.unwrap();
     }
 
-    /// The daemons nearest to a key.
+    /// The daemons closest to a key.
     fn nearest(&self, key: Key) -> BTreeSet<NodeId> {
         let id = |daemon: &Daemon| daemon.id.parse::<NodeId>().unwrap();
         let mut ids: Vec<_> = self.daemons.iter().map(id).collect();
@@ -108,8 +109,8 @@ impl Network {
         ids.into_iter().take(K).collect()
     }
 
-    /// Values that one of their nearest daemons lacks, as a newcomer sees it: a client remembers for minutes who was
-    /// too slow for it.
+    /// Number of values that are missing on one of their closest daemons. The client is a new one, since a client
+    /// avoids slow nodes for minutes.
     async fn lacking(&self, keys: &[Key]) -> usize {
         let node = self.client().await;
         let mut lacking = 0;
@@ -126,23 +127,26 @@ impl Network {
         lacking
     }
 
-    /// Waits until few values lack a holder; without repair two of three would. Not until none does: whom the daemons
-    /// believe to be nearest may differ from who is for some time, and this is about records that move.
+    /// Waits until at most a sixth of the values lacks a replica; without repair, two thirds would. The last ones may
+    /// take long, until the routing tables of all daemons agree.
     async fn until_most_are_whole(&self, keys: &[Key]) {
         let begun = Instant::now();
-        // Each round asks all daemons, so it goes as fast as they answer.
+        // Each round waits for answers of all daemons.
         loop {
             let lacking = self.lacking(keys).await;
             if lacking <= VALUES / 6 {
                 return;
             }
-            assert!(begun.elapsed() < DEADLINE, "{lacking} values lack a holder still");
+            assert!(
+                begun.elapsed() < DEADLINE,
+                "{lacking} values still lack a replica"
+            );
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_lost_with_kill_9_is_fetched_by_those_that_move_up_and_by_newcomers() {
+async fn replicas_lost_with_killed_nodes_are_restored_on_the_next_closest_and_on_new_nodes() {
     let mut network = Network::new(10, "1s");
     let keys = network.filled().await;
     for mut daemon in network.daemons.split_off(7) {
@@ -155,20 +159,22 @@ async fn what_was_lost_with_kill_9_is_fetched_by_those_that_move_up_and_by_newco
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_daemon_that_is_told_to_stop_gives_its_records_to_those_that_move_up() {
-    // Nobody repairs in time.
+async fn a_daemon_that_stops_hands_its_records_over_to_the_next_closest() {
+    // No repair happens in time.
     let mut network = Network::new(9, "1h");
     let keys = network.filled().await;
     let leaving = network.daemons.remove(4);
     let before = network.lacking(&keys).await;
     let (code, last) = leaving.stop(Signal::SIGTERM);
     assert_eq!(code, Some(0));
-    let given = last["handed_over"].as_u64().expect("it had the time for all");
+    let given = last["handed_over"]
+        .as_u64()
+        .expect("there was time for all records");
     let after = network.lacking(&keys).await;
-    // Who moves up is told by the own table, which may not know everybody yet.
+    // The stopping daemon may not know all others yet.
     assert!(
         before > 5 && after < before,
-        "{before} lacked a holder before, {after} after"
+        "{before} values lacked a replica before, {after} after"
     );
     assert!(given > 0);
     network.reads_back(&keys).await;

@@ -1,4 +1,4 @@
-//! The end of a daemon, and its return.
+//! Restarts of a daemon.
 
 use std::net::UdpSocket;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::process::{Daemon, kad_node, outcome, run, run_with_input, until};
 
 #[test]
-fn a_daemon_that_was_told_to_stop_returns_with_identity_records_and_contacts() {
+fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     let dir = tempfile::tempdir().unwrap();
     let mut neighbour = Daemon::start::<&str>(&[]);
     let mut daemon = Daemon::with_data(dir.path(), Some(&neighbour));
@@ -37,7 +37,7 @@ fn a_daemon_that_was_told_to_stop_returns_with_identity_records_and_contacts() {
         (Some(1), Some(1))
     );
 
-    // Nobody tells it whom to begin with.
+    // It gets no bootstrap node.
     let mut daemon = Daemon::with_data(dir.path(), None);
     assert_eq!(daemon.id, id);
     daemon.logs("joined the network");
@@ -45,14 +45,14 @@ fn a_daemon_that_was_told_to_stop_returns_with_identity_records_and_contacts() {
     let found = run(&["find-node", &neighbour.id, &at, "--json"]).json();
     assert_eq!(found["addresses"][0], neighbour.address.as_str());
 
-    // With the neighbour gone, only the disk can know.
+    // Without the neighbour, the value can only come from the disk.
     neighbour.kill();
     assert_eq!(run(&["get", &key, &at]).text(), "kept");
     assert_eq!(daemon.stop(Signal::SIGINT).0, Some(0));
 }
 
 #[test]
-fn a_daemon_that_is_killed_soon_after_its_start_returns_with_its_contacts() {
+fn a_daemon_killed_soon_after_its_start_keeps_its_contacts() {
     let dir = tempfile::tempdir().unwrap();
     let neighbour = Daemon::start::<&str>(&[]);
     let mut daemon = Daemon::with_data(dir.path(), Some(&neighbour));
@@ -65,15 +65,15 @@ fn a_daemon_that_is_killed_soon_after_its_start_returns_with_its_contacts() {
 }
 
 #[test]
-fn without_a_data_directory_nothing_is_kept_and_that_is_said_once() {
+fn a_daemon_without_a_data_directory_says_that_nothing_is_saved() {
     let mut daemon = Daemon::start::<&str>(&[]);
-    daemon.logs("not kept");
+    daemon.logs("not saved");
     let (code, last) = daemon.stop(Signal::SIGTERM);
     assert_eq!((code, last["stopped"].as_bool()), (Some(0), Some(true)));
 }
 
 #[test]
-fn a_daemon_goes_on_trying_until_its_bootstrap_node_is_there() {
+fn a_daemon_retries_until_its_bootstrap_node_runs() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let mut daemon = Daemon::start(&["--bootstrap", &address]);
@@ -85,7 +85,7 @@ fn a_daemon_goes_on_trying_until_its_bootstrap_node_is_there() {
 }
 
 #[test]
-fn logs_are_json_on_demand_and_standard_output_stays_clean() {
+fn the_log_can_be_json_and_never_goes_to_standard_output() {
     let dir = tempfile::tempdir().unwrap();
     let mut child = kad_node()
         .args(["run", "--listen", "127.0.0.1:0", "--log-format", "json", "--data"])
@@ -112,8 +112,8 @@ fn logs_are_json_on_demand_and_standard_output_stays_clean() {
     nix::sys::signal::kill(pid, Signal::SIGTERM).unwrap();
     let ended = outcome(child);
     assert_eq!(ended.status.code(), Some(0));
-    let told = String::from_utf8(ended.stdout).unwrap();
-    assert!(told.contains("0 records are saved in"), "{told}");
+    let report = String::from_utf8(ended.stdout).unwrap();
+    assert!(report.contains("0 records are saved in"), "{report}");
     assert!(!ended.stderr.is_empty());
     for line in ended.stderr.lines() {
         let entry: Value = serde_json::from_str(line).unwrap_or_else(|e| panic!("{line}: {e}"));

@@ -1,5 +1,4 @@
-//! A node that was killed is silent: no farewell, no acknowledgement, nothing, whatever becomes of its handle. Tests of
-//! large networks kill nodes in this way, so it must look from outside as if the machine had been unplugged.
+//! A silenced node sends no packets, as if its machine had lost power. Tests of large networks kill nodes in this way.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -16,14 +15,14 @@ use crate::process::DEADLINE;
 
 const LOOPBACK: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// What becomes of a node.
+/// How a node ends.
 #[derive(Clone, Copy)]
 enum End {
     Shutdown,
     Dropped,
 }
 
-/// Everything between two nodes goes through its socket, and it counts what one of them sends.
+/// Forwards datagrams between two nodes, and counts those of one of them.
 struct Proxy {
     address: SocketAddr,
     sent: Arc<AtomicU64>,
@@ -57,7 +56,7 @@ impl Proxy {
         Self { address, sent, marks }
     }
 
-    /// How many datagrams the node that is watched has sent until now: they came before a mark that is sent now.
+    /// The number of datagrams so far. A marker datagram shows that all earlier ones were counted.
     async fn sent_by_now(&mut self) -> u64 {
         let marker = UdpSocket::bind(LOOPBACK).await.unwrap();
         marker.send_to(&[0], self.address).await.unwrap();
@@ -74,7 +73,7 @@ async fn node(listen: SocketAddr) -> Node {
     Node::builder().listen(listen).spawn().await.unwrap()
 }
 
-/// How many datagrams a node sends after it was silenced or not, until its port is free.
+/// The number of datagrams that a node sends until its port is free.
 async fn datagrams_after(silenced: bool, end: End) -> u64 {
     let (killed, other) = (node(LOOPBACK).await, node(LOOPBACK).await);
     let port = killed.local().address.sockets()[0];
@@ -86,13 +85,16 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
         .await
         .unwrap();
     soon(other.ping(there.clone())).await.unwrap();
-    assert!(proxy.sent_by_now().await > 0, "nothing goes through the proxy");
+    assert!(
+        proxy.sent_by_now().await > 0,
+        "no datagram went through the proxy"
+    );
 
-    // All tasks run on this thread, so none of them is in the middle of sending.
+    // All tasks run on this thread, so none of them is sending now.
     assert!(!silenced || killed.silence());
     let before = proxy.sent_by_now().await;
     if silenced {
-        // It still tries, and so does the other one.
+        // Both nodes still try to send.
         let (asked, answered) =
             soon(async { tokio::join!(killed.ping(door), other.ping(there.clone())) }).await;
         assert!(asked.is_err() && answered.is_err());
@@ -119,7 +121,7 @@ async fn a_silenced_node_sends_nothing_until_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_not_silenced_says_farewell() {
+async fn a_node_that_is_not_silenced_notifies_its_peers() {
     assert_ne!(datagrams_after(false, End::Shutdown).await, 0, "shut down");
     assert_ne!(datagrams_after(false, End::Dropped).await, 0, "dropped");
 }

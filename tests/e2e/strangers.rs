@@ -1,4 +1,4 @@
-//! What other users of a machine, and nodes without a secret, learn and can do.
+//! Protection against other users of the machine, foreign nodes and malicious files.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -41,10 +41,10 @@ fn a_network_with_a_secret_is_closed_to_nodes_without_it() {
 }
 
 #[test]
-fn only_its_owner_reads_what_a_node_keeps_and_an_exposed_key_is_told() {
+fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    // It saves its contacts only if it has some.
+    // Contacts are saved only if there are some.
     let first = Daemon::start::<&str>(&[]);
     let mut daemon = Daemon::with_data(&data, Some(&first));
     daemon.logs("joined the network");
@@ -69,7 +69,7 @@ fn only_its_owner_reads_what_a_node_keeps_and_an_exposed_key_is_told() {
 }
 
 #[test]
-fn fetched_files_keep_the_mode_of_what_they_replace_and_decrypted_ones_are_private() {
+fn fetched_files_keep_the_mode_of_the_replaced_file_and_decrypted_ones_are_private() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -92,6 +92,8 @@ fn fetched_files_keep_the_mode_of_what_they_replace_and_decrypted_ones_are_priva
         fs::set_permissions(&copy, Permissions::from_mode(kept)).unwrap();
         run(&["get", &at, plain, "-o", path(&copy)]).text();
         assert_eq!(mode(&copy), kept);
+        run(&["get", &at, &encrypted, "-o", path(&copy)]).text();
+        assert_eq!(mode(&copy), 0o600);
     }
     let refused = run(&["get", &at, plain, "--max-bytes", "9", "-o", path(&copy)]);
     assert!(
@@ -103,7 +105,7 @@ fn fetched_files_keep_the_mode_of_what_they_replace_and_decrypted_ones_are_priva
 }
 
 #[test]
-fn no_name_in_a_list_controls_the_terminal_adds_a_line_or_leads_out_of_the_directory() {
+fn malicious_names_in_a_list_control_no_terminal_and_leave_no_directory() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
@@ -144,7 +146,7 @@ fn no_name_in_a_list_controls_the_terminal_adds_a_line_or_leads_out_of_the_direc
         assert_eq!(refused.status.code(), Some(1), "{refused:?}");
         assert!(refused.stderr.contains("leads out of"), "{refused:?}");
     }
-    // The name of the partial file can be foreseen.
+    // The name of the partial file is predictable.
     symlink(outside.join("new"), out.join(format!("name.{}.part", &key[..16]))).unwrap();
     let line = format!("{key}  name");
     let refused = run_with_input(&["get", &at, "--list", "-", "-o", path(&out)], line.as_bytes());
@@ -153,9 +155,9 @@ fn no_name_in_a_list_controls_the_terminal_adds_a_line_or_leads_out_of_the_direc
     assert_eq!(fs::read(outside.join("file")).unwrap(), b"as it was");
 }
 
-/// An index may name one child again and again, so one record is enough for 870 TB.
+/// An index can name the same child many times, so a single record can describe 870 TB.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_file_without_end_is_refused_by_its_size_before_anything_is_written() {
+async fn an_endless_file_is_refused_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let bytes: u64 = 2 * 61_440 * 1919 * 1919 * 1919;
@@ -183,7 +185,7 @@ async fn a_file_without_end_is_refused_by_its_size_before_anything_is_written() 
         assert_eq!(refused.status.code(), Some(2), "{refused:?}");
         assert!(refused.stderr.contains(&bytes.to_string()), "{refused:?}");
     }
-    // As a shell does with > file.
+    // As with > file in a shell.
     let output = fs::File::create(&file).unwrap();
     let refused = kad_node()
         .args(["get", &at, &key])

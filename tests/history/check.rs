@@ -1,4 +1,4 @@
-//! What was done and told, and what of it cannot be.
+//! The history of operations and their results, and the checker that finds violations in it.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -30,12 +30,12 @@ impl Version {
     }
 }
 
-/// What a writer was told.
+/// The result that a writer received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Told {
     /// It was taken by as many as it takes.
     Acknowledged,
-    /// There is somebody else. The version may be there all the same.
+    /// A conflict with another writer. The version may still have been stored.
     Conflict,
     /// Anything else, such as too few acknowledgements. The version may be there all the same.
     Unknown,
@@ -54,7 +54,7 @@ pub(crate) enum Did {
     Read { found: Option<Version> },
 }
 
-/// Something that a client did, from before it was asked until after it was told. A client does one thing at a time.
+/// One operation of a client, from before its call until after its result. A client runs one at a time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Operation {
     pub(crate) client: usize,
@@ -63,7 +63,7 @@ pub(crate) struct Operation {
     pub(crate) did: Did,
 }
 
-/// Everything that was done, told of by all clients at once.
+/// All operations, recorded concurrently by all clients.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     clock: AtomicU64,
@@ -101,23 +101,23 @@ impl History {
 pub(crate) enum Promise {
     /// Nodes came and went, or were parted: what is promised always.
     Always,
-    /// The region did not change: in addition a read meets every version that was acknowledged before it began, and of
-    /// those who expected the same version one at most is told that it worked.
+    /// The region did not change: in addition a read meets every version that was acknowledged before it began, and at
+    /// most one of the writers that expected the same version succeeds.
     Unchanged,
 }
 
 /// Something that cannot be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Violation {
-    /// A read found what nobody had begun to write.
+    /// A read returned a version that no client had begun to write.
     Invented(Operation),
     /// A client read an older version than it had met before.
     WentBack { met: Version, then: Operation },
     /// A read did not find what was acknowledged before it began.
     Stale { acknowledged: Version, then: Operation },
-    /// Two writers who expected the same version were both told that it worked.
+    /// Two writers that expected the same version both succeeded.
     TwoWinners(Operation, Operation),
-    /// A writer was told of a conflict, and there was nobody to have one with.
+    /// A conflict was reported without a conflicting write.
     FalseAlarm(Operation),
     /// After everything had come to rest clients read different versions.
     Diverged(Vec<Option<Version>>),
@@ -265,7 +265,7 @@ fn wins_too(other: &Operation, wanted: Option<u64>) -> bool {
 }
 
 /// Whether `other` is why `version` met a conflict: another version of its number or a later one, or one that is not
-/// the expected one, and begun before the conflict was told.
+/// the expected one, and begun before the conflict was reported.
 fn is_rival(other: &Operation, operation: &Operation, version: &Version, expected: Option<u64>) -> bool {
     let unexpected = |theirs: &Version| expected.is_some_and(|expected| theirs.seq > expected);
     other != operation
@@ -273,7 +273,7 @@ fn is_rival(other: &Operation, operation: &Operation, version: &Version, expecte
         && writes(other).is_some_and(|theirs| theirs.seq >= version.seq || unexpected(theirs))
 }
 
-/// How often each thing was told to writers, for the message of a test.
+/// How often writers received each result, for the message of a test.
 pub(crate) fn tally(operations: &[Operation]) -> BTreeMap<&'static str, usize> {
     let mut tally = BTreeMap::new();
     for operation in operations {

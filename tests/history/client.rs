@@ -1,4 +1,4 @@
-//! Somebody who writes or reads one record through a node, one thing at a time, and tells the history.
+//! A client that writes or reads one record through a node, one operation at a time, and records the history.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::check::{Did, History, Told, Version};
 
 const SALT: &[u8] = b"history";
 
-/// Acknowledgements of a write, of eight holders: whoever writes alone must be read by six.
+/// Acknowledgements of a write, of eight holders: a sole writer's version must be read by six.
 const QUORUM: usize = 6;
 
 /// The key of the record that a history is about.

@@ -12,7 +12,7 @@ use kad_store::store::Judge;
 use crate::check::History;
 use crate::client::{Client, key_of};
 
-/// Holders of a record: of so many 6 must acknowledge, and a read asks 6.
+/// Holders of a record: 6 of them must acknowledge, and a read asks 6.
 const K: u16 = 8;
 
 /// Rounds of reads after which all must read the same.
@@ -31,7 +31,7 @@ pub(crate) fn address(number: usize) -> SocketAddr {
 }
 
 impl World {
-    /// So many nodes, each with a judge of its own, if it does not keep the rules.
+    /// The given number of nodes. A node that breaks the rules has its own judge.
     pub(crate) async fn new(seed: u8, count: usize, judge: impl Fn() -> Option<Judge>) -> Self {
         let mut world = Self {
             network: Network::new(seed.into(), Conditions::default()),
@@ -58,12 +58,12 @@ impl World {
         };
         let mut config = Config::for_network(&parameters);
         // Those that are parted and come back are asked again soon.
-        config.shun = Duration::from_secs(1);
+        config.tuning.failed_peer_timeout = Duration::from_secs(1);
         // Racers write as fast as they can.
-        config.rewrite_every = Duration::ZERO;
+        config.tuning.rewrite_every = Duration::ZERO;
         // There are no disks and no distances here, so the silent are dead sooner.
-        config.patience.initial = Duration::from_millis(500);
-        config.patience.store_floor = Duration::from_secs(1);
+        config.tuning.timeouts.initial = Duration::from_millis(500);
+        config.tuning.timeouts.store_floor = Duration::from_secs(1);
         let mut builder = Node::builder().parameters(parameters).config(config);
         if number > 0 {
             builder = builder.bootstrap(address(0));

@@ -35,10 +35,10 @@ fn broken(kept: Kept) -> Judge {
     })
 }
 
-/// More races than it takes to meet a fault that depends on who comes first.
+/// More races than it takes to meet a fault that depends on timing.
 const MAX_ROUNDS: u64 = 100;
 
-/// Writers who race with compare-and-swap and somebody who reads, on stores with a kept, until it shows.
+/// Runs racing compare-and-swap writers and one reader on stores with a planted fault, until the fault shows.
 async fn found_out(kept: Kept) -> Vec<Violation> {
     let world = World::new(41, 16, || Some(broken(kept))).await;
     let writers = [2, 8].map(|node| world.client(node));

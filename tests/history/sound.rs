@@ -40,7 +40,7 @@ async fn readers_of_one_writer_meet_what_was_acknowledged_and_never_go_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_those_who_compare_and_swap_at_once_one_at_most_wins_each_time() {
+async fn at_most_one_concurrent_compare_and_swap_wins_each_time() {
     for seed in 11..=13 {
         let world = World::new(seed, NODES, || None).await;
         let writers = [2, 8, 15, 21].map(|node| world.client(node));
@@ -69,7 +69,7 @@ async fn of_those_who_compare_and_swap_at_once_one_at_most_wins_each_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn writers_who_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() {
+async fn writers_that_race_on_both_sides_of_a_partition_end_in_one_value_everywhere() {
     let world = World::new(21, NODES, || None).await;
     let (left, right) = (world.client(1), world.client(NODES - 1));
     assert_eq!(left.write(1, "before").await, Told::Acknowledged);
@@ -129,7 +129,7 @@ async fn while_nodes_come_and_go_no_reader_goes_back_and_the_end_is_the_same_for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_moves_to_where_only_an_older_version_is_known_does_not_go_back_and_brings_the_newer() {
+async fn a_client_that_moves_to_nodes_with_an_older_version_keeps_and_spreads_the_newer_one() {
     let world = World::new(51, NODES, || None).await;
     let (here, there) = (0..NODES / 2, NODES / 2..NODES);
     // The reader is no holder, and has nothing but its memory.

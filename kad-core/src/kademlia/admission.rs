@@ -1,48 +1,51 @@
-//! What of a STORE comes as far as the store.
+//! Which records a node refuses before its store is asked.
 //!
-//! A peer can send any valid record to any node. This one turns away what it should not hold at all, each for a reason
-//! that has a name:
+//! A peer can send any valid record to any node. This node refuses a record if
 //!
 //! - it stores nothing for others ([`Config::stores`](crate::Config::stores));
-//! - it is **nowhere near** the key. Without this rule a stranger could fill the disks of all nodes with records of one
-//!   corner of the key space, which nobody looks for there;
-//! - the record is **rewritten too often** (`rewrites.rs`).
+//! - it is **not near** the key. Otherwise a peer could fill the disks of all nodes with records of one part of the key
+//!   space, which no lookup would find;
+//! - the record has **too many new versions** (`write_limits.rs`).
 //!
-//! # Nowhere near
+//! # Not near
 //!
-//! Writers find holders by lookups, which differ a little from node to node, and a record may be meant for whoever
-//! moves up when another one leaves. So "near" is generous: a node turns a record away only if eight times as many
-//! nodes as hold it are expected to be nearer, by the fewest nodes that the network is likely to have, and if it also
-//! knows k contacts that are alive and nearer. By the first rule no network of fewer than 8 k nodes ever turns anything
-//! away, and neither does a node that has not measured the network; a guess from the own neighbourhood does not count,
-//! which others could crowd. By the second rule a network that has shrunk since it was measured does not lose its
-//! holders.
+//! Lookups of writers differ a little, and a record may be for a node that becomes a holder because another one left.
+//! So a node refuses a record only if eight times k nodes are expected to be nearer, in the smallest network that is
+//! likely, and if it also knows k live contacts that are nearer. By the first rule no network of fewer than 8 k nodes
+//! refuses anything, and neither does a node that has not measured the network; an estimate from this node's
+//! neighbourhood does not count, because Sybil nodes could distort it. By the second rule a network that has shrunk
+//! since it was measured keeps its holders.
 //!
-//! Where a crowd hides a key, writers go as far as k nodes are expected by *their* estimate (`query/region.rs`). That
-//! is refused only if this node's least likely number is eight times the writer's likely one.
+//! Writers that defend a key against Sybil nodes store at nodes up to the distance at which *they* expect k nodes
+//! (`query/region.rs`). Such a record is refused only if the smallest likely network of this node is eight times the
+//! likely one of the writer.
 //!
-//! A node that is nowhere near and holds an older version, because it once was near, does not get the newer one. Nobody
-//! who looks for the record comes here.
+//! A node that is not near any more and holds an older version does not get the newer one. No lookup of the record asks
+//! this node.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::{Address, Instant, Key, Kind, NodeId, Now, Population, Slot, StoreEntry, Verdict};
+use crate::{Address, Instant, Key, Kind, NetworkSize, NodeId, Now, Slot, StoreEntry, Verdict};
 
-/// A node is nowhere near a key if so many times k nodes are expected to be nearer.
+/// A node is not near a key if 8 times k nodes are expected to be nearer.
 const FAR_PER_RESULT: u64 = 8;
 
-/// And at least so many, because with a small k chance alone puts holders that far away.
+/// And at least 64, because with a small k chance alone explains holders that far away.
 const FAR_AT_LEAST: u64 = 64;
 
+/// New versions of one signed record that peers may store here in a burst: enough for a few concurrent writers with
+/// retries.
+const REWRITE_BURST: usize = 16;
+
 impl<A: Address> Kademlia<A> {
-    /// Why each entry is refused before the store is asked, and the slots of those that are not, in their order.
-    pub(super) fn turn_away(
+    /// Why each entry is refused before the store is asked, and the slots of the other ones in their order.
+    pub(super) fn check_admission(
         &mut self,
         now: Now,
         entries: &[StoreEntry],
     ) -> (Vec<Option<Verdict>>, Vec<Slot>) {
-        let least = self.least_population();
+        let least = self.least_network_size();
         let mut admitted: Vec<Slot> = Vec::with_capacity(entries.len());
         let mut verdicts = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -52,10 +55,10 @@ impl<A: Address> Kademlia<A> {
                 Ok(record) if self.is_nowhere_near(record.key(), least) => Some(Verdict::NotNear),
                 Ok(record) => {
                     let slot = record.slot();
-                    // Those of one message are stored together.
+                    // All records of one message are stored together.
                     let before = admitted.iter().filter(|other| **other == slot).count();
                     if self.room_for(&slot, now.monotonic) <= before {
-                        Some(Verdict::TooOften)
+                        Some(Verdict::RateLimited)
                     } else {
                         admitted.push(slot);
                         None
@@ -67,9 +70,9 @@ impl<A: Address> Kademlia<A> {
         (verdicts, admitted)
     }
 
-    /// Why a value that is offered is refused before the store is asked.
+    /// Why an offered value is refused before the store is asked.
     pub(super) fn refuse_offer(&mut self, key: Key) -> Option<Verdict> {
-        let least = self.least_population();
+        let least = self.least_network_size();
         match self.config.stores {
             false => Some(Verdict::StoresNothing),
             true => self.is_nowhere_near(key, least).then_some(Verdict::NotNear),
@@ -77,20 +80,20 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// The fewest nodes that the network is likely to have; `None` before it was measured.
-    fn least_population(&self) -> Option<Population> {
+    fn least_network_size(&self) -> Option<NetworkSize> {
         let measured = self.population().filter(|population| population.samples > 0);
-        measured.map(|population| Population {
+        measured.map(|population| NetworkSize {
             nodes: population.low,
             ..population
         })
     }
 
-    /// The own id, if this node stores for others.
+    /// This node's id, if this node stores for others.
     pub(super) fn holder(&self) -> Option<NodeId> {
         (self.config.stores && !self.read_only).then(|| self.local_id())
     }
 
-    fn is_nowhere_near(&mut self, key: Key, least: Option<Population>) -> bool {
+    fn is_nowhere_near(&mut self, key: Key, least: Option<NetworkSize>) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
         let far = FAR_PER_RESULT.saturating_mul(k as u64).max(FAR_AT_LEAST);
@@ -103,22 +106,22 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn room_for(&self, slot: &Slot, now: Instant) -> usize {
-        let (burst, every) = (self.config.rewrite_burst, self.config.rewrite_every);
-        self.rewrites.room(slot, now, burst, every)
+        let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
+        self.write_limits.room(slot, now, burst, every)
     }
 
-    /// The store has judged what came so far, in the order of the slots. An immutable value has one version; who
-    /// extends its life must not keep others from that.
+    /// Counts the new versions that the store has accepted, in the order of the slots. Immutable values have one
+    /// version, and any number of peers may extend their lifetime.
     pub(super) fn note_versions(&mut self, now: Now, slots: &[Slot], judged: &[Verdict]) {
-        let (burst, every) = (self.config.rewrite_burst, self.config.rewrite_every);
+        let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
         for (slot, verdict) in slots.iter().zip(judged) {
             if *verdict == Verdict::Stored && slot.kind != Kind::Immutable {
-                self.rewrites.note(*slot, now.monotonic, burst, every);
+                self.write_limits.note(*slot, now.monotonic, burst, every);
             }
         }
     }
 
-    /// Counts what became of the records of one STORE.
+    /// Counts the results of one STORE.
     pub(super) fn tally(&mut self, verdicts: &[Verdict]) {
         for verdict in verdicts {
             if verdict.is_acknowledgement() {

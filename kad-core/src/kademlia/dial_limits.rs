@@ -1,27 +1,29 @@
-//! Limits for dialling contacts that peers have named.
+//! Limits for dialling contacts at addresses that other peers have named.
 //!
-//! An answer to a lookup can name made-up ids at a victim's address, or at the address of a node that is to be hidden.
-//! Each address group of the peers that name contacts has limits of its own: few of the contacts that it names at one
-//! host are dialled at a time, and after several that did not answer there, or answered with another id, none for a
-//! while. Contacts that other peers name at the same host are dialled nevertheless.
+//! A response can name made-up ids at the address of a victim, or at that of a node that is to be hidden. So the limits
+//! count for each address group of the peers that named a contact: few of its contacts at one host are dialled at a
+//! time, and none for a while after several that did not answer there or had another id. Contacts that other peers name
+//! at the same host are dialled nevertheless.
 //!
-//! All peers together can have few contacts of one address group dialled at a time; further ones wait. A contact of the
-//! routing table has proven its address and is not limited. An address may name several hosts, for example of both
-//! families, and each of them counts. Addresses outside of global scope have no groups and no limits.
+//! In addition, few contacts of one address group are dialled at a time, whichever peers named them; further ones wait.
+//! Contacts of the routing table have proven their address and are not limited. If an address has several hosts, for
+//! example of both families, each counts. Addresses outside of global scope have no groups and no limits.
 
 use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Namers;
+use crate::peers::Liveness;
 use crate::{Address, AddressGroups, Contact, Now};
 
-/// Unproven contacts of one host that are dialled at a time for one namer: people run a few nodes on one machine.
+/// Contacts of one host that are dialled at a time for one naming peer: people run a few nodes on one machine.
 const MAX_DIALS_PER_HOST: usize = 4;
-/// Unproven contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time, whichever peers named them.
+/// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SITE: usize = 16;
-/// Contacts of one host that one namer may have named falsely within [`Config::shun`](crate::Config::shun).
+/// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which it is not dialled for one
+/// naming peer.
 const MAX_FALSE_PER_HOST: usize = 5;
-/// Contacts of one address group that one namer may have named falsely within that time.
+/// The same for one address group.
 const MAX_FALSE_PER_SITE: usize = 20;
 
 /// One of the groups of an address.
@@ -33,14 +35,15 @@ const SITE: Group = |groups| groups.narrow;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Dial {
     Now,
-    /// Once others of the same host or address group have answered or failed.
+    /// When others of the same host or address group have answered or failed.
     Later,
-    /// Not on the word of those that named it.
+    /// Not at this address, unless further peers name it.
     Never,
 }
 
 impl<A: Address> Kademlia<A> {
-    /// Whether a contact may be dialled: it has proven its address, or one of its namers has not reached a limit.
+    /// Whether a contact may be dialled: it has proven its address, or one of the peers that named it has not reached a
+    /// limit.
     pub(super) fn may_dial(&self, now: Now, contact: &Contact<A>, namers: Namers) -> Dial {
         if self.has_proven(contact) {
             return Dial::Now;
@@ -53,7 +56,7 @@ impl<A: Address> Kademlia<A> {
         namers.each().map(for_namer).min().flatten().unwrap_or(Dial::Now)
     }
 
-    /// The same for one host and one of the peers that named it; `None` is this node itself.
+    /// The same for one host and one naming peer; `None` is this node itself.
     fn may_dial_host(&self, now: Now, groups: &AddressGroups, namer: Option<NonZeroU64>) -> Dial {
         let is_at = |address: &A, group: Group| {
             let mut others = address.all_groups().into_iter().flatten();
@@ -61,10 +64,10 @@ impl<A: Address> Kademlia<A> {
         };
         let is_named = |namers: Namers| namer.map_or(namers.is_empty(), |namer| namers.includes(namer));
         let dials = |group, of_all: bool| {
-            let flights = self.flights.iter().map(|(_, flight)| flight);
-            let unproven = flights.filter(|flight| {
-                let contact = &flight.contact;
-                (of_all || is_named(flight.namers))
+            let requests = self.requests.iter().map(|(_, request)| request);
+            let unproven = requests.filter(|request| {
+                let contact = &request.contact;
+                (of_all || is_named(request.namers))
                     && is_at(&contact.address, group)
                     && !self.has_proven(contact)
             });
@@ -72,8 +75,12 @@ impl<A: Address> Kademlia<A> {
         };
         let falsehoods = |group| {
             let is_named = |namers: Namers| namer.is_some_and(|namer| namers.includes(namer));
-            let is_false = |(address, namers, _): &(A, Namers, _)| is_named(*namers) && is_at(address, group);
-            self.shunned.count(is_false, now.monotonic)
+            let down = self.liveness.iter(now.monotonic);
+            let is_false = |&(address, liveness): &(&A, &Liveness)| match liveness {
+                Liveness::Down { named_by } => is_named(*named_by) && is_at(address, group),
+                Liveness::Suspect => false,
+            };
+            down.filter(is_false).count()
         };
         if falsehoods(HOST) >= MAX_FALSE_PER_HOST || falsehoods(SITE) >= MAX_FALSE_PER_SITE {
             Dial::Never
@@ -84,7 +91,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Whether a contact of the table has answered at this address.
+    /// Whether a contact is in the table at this address.
     pub(super) fn has_proven(&self, contact: &Contact<A>) -> bool {
         self.table
             .get(contact.id)
@@ -119,7 +126,7 @@ mod tests {
         Contact::new(NodeId::from_limbs([n << 32, 0, 0, 0]), address.into())
     }
 
-    /// A machine that looks something up and was told of these contacts by the only one it knew.
+    /// A state machine running a lookup, whose only known peer has returned these contacts.
     fn told(liars: Vec<Contact<SocketAddr>>) -> (Kademlia<SocketAddr>, Outbox<SocketAddr>) {
         told_by(contact(1 << 20, ([203, 0, 113, 1], 4000)), liars)
     }
@@ -128,20 +135,13 @@ mod tests {
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now(0));
         let mut out = Outbox::new();
         let contacts = vec![teller];
-        machine.handle(
-            now(0),
-            Input::Command {
-                query: QueryId(1),
-                command: Command::Bootstrap { contacts },
-            },
-            &mut out,
-        );
+        machine.query(now(0), Command::Bootstrap { contacts }, &mut out);
         let Some(Output::Request { id, .. }) = out.pop() else {
             panic!("nobody is asked")
         };
         let response = Response::Nodes {
             closer: liars,
-            card: None,
+            peer_record: None,
         };
         machine.handle(
             now(1),
@@ -192,19 +192,12 @@ mod tests {
             (1..=MAX_FALSE_PER_HOST + MAX_DIALS_PER_HOST).contains(&all),
             "{all} dials"
         );
-        assert!(machine.stats().rationed >= 20);
+        assert!(machine.stats().dials_limited >= 20);
         // The same again within two minutes: nothing at all.
         let command = Command::FindNode {
             target: Key::default(),
         };
-        machine.handle(
-            now(1000),
-            Input::Command {
-                query: QueryId(2),
-                command,
-            },
-            &mut out,
-        );
+        let lookup = machine.query(now(1000), command, &mut out);
         let asked = out.iter().find_map(|output| match output {
             Output::Request {
                 id,
@@ -216,19 +209,14 @@ mod tests {
         let closer = (31..=60).map(|n| contact(n, (VICTIM, 2000 + n as u16))).collect();
         let answer = Input::Response {
             id: asked.expect("the table is not empty"),
-            response: Response::Nodes { closer, card: None },
+            response: Response::Nodes {
+                closer,
+                peer_record: None,
+            },
             rtt: None,
         };
         machine.handle(now(1001), answer, &mut out);
-        let over = |output: &Output<_>| {
-            matches!(
-                output,
-                Output::Event(Event::QueryFinished {
-                    query: QueryId(2),
-                    ..
-                })
-            )
-        };
+        let over = |output: &Output<_>| matches!(output, Output::Event(Event::QueryFinished { query, .. }) if *query == lookup);
         assert!(out.iter().any(over), "a lookup that may ask nobody ends");
         assert_eq!(dialled(&mut out), []);
     }
@@ -279,11 +267,11 @@ mod tests {
         }
         let most = MAX_FALSE_PER_HOST + MAX_DIALS_PER_HOST;
         assert!((1..=most).contains(&all), "{all} dials");
-        assert!(machine.stats().rationed >= 20);
+        assert!(machine.stats().dials_limited >= 20);
     }
 
     #[test]
-    fn what_a_peer_has_not_proven_of_its_address_is_not_kept_and_nobody_is_told() {
+    fn an_unverified_peer_address_is_neither_stored_nor_passed_on() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liar = Contact::new(id(1), both(1, 1, 2001));
         let (mut machine, mut out) =
@@ -303,7 +291,7 @@ mod tests {
             id: asked,
             response: Response::Nodes {
                 closer: Vec::new(),
-                card: None,
+                peer_record: None,
             },
             rtt: None,
         };
@@ -339,7 +327,7 @@ mod tests {
             for id in requests {
                 let response = Response::Nodes {
                     closer: Vec::new(),
-                    card: None,
+                    peer_record: None,
                 };
                 let input = Input::Response {
                     id,
@@ -360,8 +348,7 @@ mod tests {
         let mut at = now(10);
         for query in [2, 3] {
             let target = Key::from_limbs([query << 60, 0, 0, 0]);
-            let (query, command) = (QueryId(query), Command::FindNode { target });
-            machine.handle(at, Input::Command { query, command }, &mut out);
+            machine.query(at, Command::FindNode { target }, &mut out);
         }
         let (mut coming, mut dialled, mut ended) = (BTreeMap::new(), 0, 0);
         while ended < 2 {
@@ -380,14 +367,14 @@ mod tests {
                             },
                             _ => Response::Nodes {
                                 closer: there.clone(),
-                                card: None,
+                                peer_record: None,
                             },
                         };
                         let rtt = None;
                         coming.insert((at.monotonic + takes, id), Input::Response { id, response, rtt });
                     }
-                    Output::Event(Event::QueryFinished { query, outcome, .. }) if query != QueryId(1) => {
-                        let Outcome::Closest(closest) = outcome else {
+                    Output::Event(Event::QueryFinished { query, outcome, .. }) if query != QueryId(0) => {
+                        let Ok(Outcome::Closest(closest)) = outcome else {
                             panic!("{outcome:?}")
                         };
                         assert!(closest.len() >= 20, "{} nodes, {query:?}", closest.len());
@@ -423,11 +410,11 @@ mod tests {
     }
 
     #[test]
-    fn private_networks_are_not_rationed() {
+    fn private_networks_have_no_dial_limits() {
         let liars = (1..=30)
             .map(|n| contact(n, ([10, 0, 0, 1], 2000 + n as u16)))
             .collect();
         let (machine, _) = told(liars);
-        assert_eq!(machine.stats().rationed, 0);
+        assert_eq!(machine.stats().dials_limited, 0);
     }
 }

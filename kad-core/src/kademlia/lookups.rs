@@ -1,25 +1,25 @@
-//! Where lookups start, how many questions they have in flight, and what their ends tell.
+//! Where lookups start, how many requests they have in flight, and what their results say about the network.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::lookup::{Lookup, LookupConfig, Seed};
-use crate::population::Samples;
-use crate::{Address, Contact, Distance, Key, Now, Record};
+use crate::network_size::Samples;
+use crate::{Address, Contact, Distance, Key, NetworkSize, Now, Record};
 
-/// Contacts of the table that a lookup starts with for each result. The nearest k would do if all were alive; where a
-/// quarter has just died, everybody asked still tells of the same dead, and the walk must not run out of candidates.
+/// Contacts of the table that a lookup starts with for each result. If many nodes have just died, peers still name the
+/// same dead contacts, and the lookup must not run out of candidates.
 const SEEDS_PER_RESULT: usize = 2;
 
-/// Questions in flight on the way to the region of a record that is being published: with two, and a hedge where an
-/// answer is late, it costs half as many requests to get there as with alpha and hardly more time (`publish` in
-/// `docs/simulation.md`).
+/// Requests in flight on the way to the holders of a record that is being published. With two, and a hedge for each
+/// late one, a lookup takes half as many requests as with alpha and hardly more time (`publish` in
+/// `docs/simulation-results.md`).
 pub(super) const FAR_OF_WRITES: usize = 2;
-/// The same for what nobody waits for: refreshing buckets, and handing records on.
+/// The same for upkeep: refreshing buckets and republishing records.
 pub(super) const FAR_OF_UPKEEP: usize = 1;
 
 impl<A: Address> Kademlia<A> {
-    /// A lookup that starts from the nearest contacts of the table, after those given.
+    /// A lookup that starts from the contacts given and then from the nearest ones of the table.
     pub(super) fn lookup(
         &mut self,
         now: Now,
@@ -30,7 +30,7 @@ impl<A: Address> Kademlia<A> {
         self.lookup_of(now, target, ways, self.config.k, given)
     }
 
-    /// The same for so many results.
+    /// The same with another number of results than k.
     pub(super) fn lookup_of(
         &mut self,
         now: Now,
@@ -39,20 +39,20 @@ impl<A: Address> Kademlia<A> {
         results: usize,
         given: Vec<Contact<A>>,
     ) -> Lookup<A> {
-        let mut config = LookupConfig::new(results, self.config.alpha, self.config.paths);
+        let mut config = LookupConfig::new(results, self.config.alpha, self.config.tuning.paths);
         config.radius = self.radius_of(results as u64);
+        config.reach = self.reach_of(results as u64);
         config.near = near;
         config.far = far;
         config.eager = far == self.config.alpha;
-        config.max_paths = self.config.max_paths;
-        config.usual = self.lateness.usual(&self.config.patience);
+        config.max_paths = self.config.tuning.max_paths;
+        config.usual = self.timeouts.usual(&self.config.tuning.timeouts);
         let bucket = self.local_id().distance(target).leading_zeros();
         if let (Some(edge), Some(deepest)) = (self.edge(), self.table.deepest()) {
             self.maintenance.note_lookup(bucket, now.monotonic, edge, deepest);
         }
         let local = self.local_id();
-        // Flagged contacts are being probed. Should all be flagged, our own network was down, and they are as good as
-        // any.
+        // Contacts that failed once are being PINGed. If all have failed, this node was offline, and they may be alive.
         let all_flagged = self.table.contacts().all(|entry| entry.failures > 0);
         let seeds = config.results.saturating_mul(SEEDS_PER_RESULT);
         let known = self
@@ -71,21 +71,34 @@ impl<A: Address> Kademlia<A> {
         )
     }
 
-    /// A lookup of those that should hold a record, with so many questions in flight on the way.
+    /// A lookup of the holders of a record, with `far` requests in flight on the way.
     pub(super) fn holders_lookup(&mut self, now: Now, record: &Record, far: usize) -> Lookup<A> {
         let replicas = record.replicas().of(self.config.k);
         self.lookup_of(now, record.key(), (far, replicas), replicas, Vec::new())
     }
 
-    /// Within this distance of a point there are likely so many nodes.
+    /// The distance from any key within which this number of nodes is likely.
     fn radius_of(&self, nodes: u64) -> Distance {
         self.population()
             .map_or(Distance::ZERO, |population| population.radius(nodes))
     }
 
-    /// The first bucket that has, with all nearer ones, fewer than k contacts: a lookup of the own id finds whoever
-    /// belongs there. Should there be more than we know, it brings k, and the edge moves inwards. `None` if we know
-    /// nobody.
+    /// The distance that this number of results should not exceed by much.
+    ///
+    /// The samples of the estimated size are up to a day old. If the contacts around this node are twice as dense,
+    /// the network has grown since, and their density counts: otherwise colluding peers look as dense as honest ones.
+    /// That hid 2.7 % of the targets from lookups among 30 % of such peers, and now hides 1.3 %.
+    fn reach_of(&self, results: u64) -> Distance {
+        let population = self.population();
+        let nodes = population.map_or(0, |population| population.nodes);
+        let has_grown = |around: &NetworkSize| around.nodes > nodes.saturating_mul(2);
+        let size = self.guess().filter(has_grown).or(population);
+        size.map_or(Distance::ZERO, |size| size.radius(results))
+    }
+
+    /// The first bucket that has, with all nearer ones, fewer than k contacts: one lookup of this node's id finds the
+    /// nodes of all of them. If there are more than k, it finds k, and a nearer bucket is the first. `None` for an
+    /// empty table.
     pub(super) fn edge(&self) -> Option<u32> {
         let deepest = self.table.deepest()?;
         let (mut edge, mut near) = (deepest, 0);
@@ -99,26 +112,27 @@ impl<A: Address> Kademlia<A> {
         Some(edge)
     }
 
-    /// A lookup of the own id with so many questions in flight on the way.
+    /// A lookup of this node's id with `far` requests in flight on the way.
     pub(super) fn own_lookup(&mut self, now: Now, far: usize, given: Vec<Contact<A>>) -> Lookup<A> {
         let me = self.local_id().to_key();
-        self.lookup(now, me, (far, self.config.k), given).without_doubts()
+        self.lookup(now, me, (far, self.config.k), given)
+            .without_path_check()
     }
 
-    /// A walk that nobody waits for.
+    /// A lookup for upkeep, which may take longer and costs fewer requests.
     pub(super) fn upkeep_lookup(&mut self, now: Now, target: Key, results: usize) -> Lookup<A> {
         self.lookup_of(now, target, (FAR_OF_UPKEEP, results), results, Vec::new())
-            .without_doubts()
+            .without_path_check()
     }
 
     pub(super) fn bucket_lookup(&mut self, now: Now, bucket: u32) -> Lookup<A> {
         self.stats.refreshes += 1;
         let target = self.local_id().to_key().at(self.rng.distance_in_bucket(bucket));
         self.lookup(now, target, (FAR_OF_UPKEEP, self.config.k), Vec::new())
-            .without_doubts()
+            .without_path_check()
     }
 
-    /// A lookup of a random point that this node drew has come to its end: it may tell how many nodes there are.
+    /// A lookup of a random key has ended: its result may be a sample of the size of the network.
     pub(super) fn take_sample(&mut self, now: Now, lookup: &Lookup<A>) {
         let target = lookup.target();
         if !Samples::is_one(self.local_id(), target) {

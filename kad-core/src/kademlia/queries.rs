@@ -1,29 +1,29 @@
 //! Queries: from a command to its outcome.
 
-use alloc::vec;
 use alloc::vec::Vec;
 
 use super::dial_limits::Dial;
 use super::lookups::{FAR_OF_UPKEEP, FAR_OF_WRITES};
-use super::sweep::{MAX_BYTES_OF_BULK, OFFERED_FROM, OFFERED_FROM_AGAIN};
+use super::republish::{MAX_BYTES_OF_BULK, OFFERED_FROM, OFFERED_FROM_AGAIN};
+use super::serving::Publisher;
 use super::{Kademlia, Pending};
 use crate::lookup::Lookup;
 use crate::query::{
-    Again, Ask, Bootstrap, FindNode, FindValueTask, Ownership, Pace, Ping, Query, Role, StoreMany, StoreTask,
-    Task, Todo,
+    Bootstrap, FindNode, FindValueTask, Pace, Publish, Query, QueryAction, SingleRequest, StoreReason,
+    StoreTask, Task,
 };
-use crate::rpc::{OFFER_TIMEOUT, Purpose, Stage};
+use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
-use crate::timers::Owner;
+use crate::timers::Timer;
 use crate::{
-    Address, Command, Duration, Effort, Event, FindValue, Found, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId, Now,
-    Outbox, Outcome, Output, QueryError, QueryId, Read, Record, Source, StoreOp, StoreReply, Want,
+    Address, Command, Contact, Duration, Event, FindValue, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId, Now,
+    Outbox, Output, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp, Want,
 };
 
-/// So often it is looked for peers that hold up a query which moves many records.
+/// How often a query that moves many records checks for slow peers.
 const PACE_CHECK: Duration = Duration::from_secs(1);
 
-/// A query tries contacts again after this time that it may not dial yet: other queries use up the same limit.
+/// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_CHECK: Duration = Duration::from_millis(100);
 
 impl<A: Address> Kademlia<A> {
@@ -35,23 +35,26 @@ impl<A: Address> Kademlia<A> {
             .count()
             >= self.config.max_queries
         {
-            let outcome = Outcome::Failed(QueryError::TooMany);
+            let outcome = Err(QueryError::TooMany);
             out.push(Output::Event(Event::QueryFinished {
                 query: id,
                 outcome,
-                effort: Effort::default(),
+                effort: QueryStats::default(),
             }));
             return;
         }
         let (task, lookup) = match command {
             Command::FindNode { target } => (
-                Task::FindNode(FindNode::contacts()),
+                Task::FindNode(FindNode::exact()),
                 Some(self.lookup(now, target, (self.config.alpha, self.config.k), Vec::new())),
             ),
             Command::Locate { id } => {
                 let ways = (self.config.alpha, self.config.k);
                 let lookup = self.lookup(now, id.to_key(), ways, Vec::new());
-                (Task::FindNode(FindNode::with_card()), Some(lookup))
+                (
+                    Task::FindNode(FindNode::with_peer_record(id.to_key())),
+                    Some(lookup),
+                )
             }
             Command::FindValue { key, kind, read } => {
                 let want = if read == Read::Census {
@@ -59,7 +62,7 @@ impl<A: Address> Kademlia<A> {
                 } else {
                     Want::Record
                 };
-                // Whoever began with the first would find those with the smallest ids most.
+                // From the start, all readers would find the providers with the smallest ids.
                 let anywhere = || NodeId::from_limbs([(); 4].map(|()| self.rng.next_u64()));
                 let ask = FindValue {
                     key,
@@ -90,20 +93,17 @@ impl<A: Address> Kademlia<A> {
             } => {
                 let lookup = self.holders_lookup(now, &record, FAR_OF_WRITES.min(self.config.alpha));
                 (
-                    self.store_task(record, expected, Role::Publish { keep }, enough),
+                    self.store_task(record, expected, StoreReason::Publish { keep }, enough),
                     Some(lookup),
                 )
             }
             Command::StoreMany { mut records, keep } => {
                 records.truncate(MAX_BULK);
-                let (placing, enough) = (
-                    self.placing(MAX_BYTES_OF_BULK, OFFERED_FROM),
-                    self.config.write_quorum,
-                );
+                let policy = self.policy(MAX_BYTES_OF_BULK, OFFERED_FROM);
                 let first = records.first().map_or_else(Key::default, Record::key);
                 let (region, lookup) = self.bulk_lookup(now, first);
                 (
-                    Task::StoreMany(StoreMany::new(region, records, keep, placing, enough)),
+                    Task::Publish(Publish::given(region, records, keep, policy)),
                     Some(lookup),
                 )
             }
@@ -112,17 +112,20 @@ impl<A: Address> Kademlia<A> {
                 let lookup = self.own_lookup(now, self.config.alpha, contacts);
                 (Task::Bootstrap(Bootstrap::default()), Some(lookup))
             }
-            Command::Ping { contact } => (
-                Task::Ping(Ping {
-                    contact,
-                    asked: false,
-                    answer: None,
-                    why: QueryError::Unanswered,
-                }),
-                None,
-            ),
-            Command::HandOver => (Task::Reconcile(self.handing_over()), None),
-            Command::Ask { contact, target } => (Task::Ask(Ask::new(self.local_id(), contact, target)), None),
+            Command::Ping { contact } => {
+                let task = SingleRequest::new(contact, Request::Ping);
+                (Task::Single(task), None)
+            }
+            Command::HandOff => (Task::AntiEntropy(self.handoff()), None),
+            Command::Ask { contact, target } => {
+                let request = Request::FindNode {
+                    target,
+                    peer_record: false,
+                };
+                let is_own = contact.id == self.local_id();
+                let task = SingleRequest::new(contact, request);
+                (Task::Single(if is_own { task.never_sent() } else { task }), None)
+            }
         };
         self.start(now, Some(id), task, lookup, out);
     }
@@ -148,20 +151,20 @@ impl<A: Address> Kademlia<A> {
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        if matches!(query.task, Task::Obtain(_)) && query.started + OFFER_TIMEOUT <= now.monotonic {
+        if matches!(query.task, Task::TakeOffer(_)) && query.started + OFFER_TIMEOUT <= now.monotonic {
             return self.finish(now, handle, out);
         }
-        if query.progress + self.config.query_timeout <= now.monotonic {
-            let flights = &mut self.flights;
-            let mut is_sending = |flight: &Handle| {
-                let flight = flights.get_mut(*flight);
-                flight.is_some_and(|flight| flight.stage == Stage::Sending)
+        if query.progress + QUERY_TIMEOUT <= now.monotonic {
+            let requests = &mut self.requests;
+            let mut is_sending = |request: &Handle| {
+                let request = requests.get_mut(*request);
+                request.is_some_and(|request| request.state == RequestState::Sending)
             };
-            if !query.flights.iter().any(&mut is_sending) {
+            if !query.requests.iter().any(&mut is_sending) {
                 query.effort.timed_out = true;
                 return self.finish(now, handle, out);
             }
-            // Requests that wait for the uplink end by themselves if that stands still.
+            // Requests that wait for the uplink have their own deadline.
             query.progress = now.monotonic;
         }
         self.set_query_timer(now, handle);
@@ -170,57 +173,57 @@ impl<A: Address> Kademlia<A> {
         {
             lookup.resume();
         }
-        self.pump(now, handle, out);
+        self.advance(now, handle, out);
     }
 
-    /// A query ends when no peer has taken or given records for [`Config::query_timeout`](crate::Config), however much
-    /// there is to be moved over however slow a link.
+    /// A query ends when no peer has taken or given records for [`QUERY_TIMEOUT`], whatever the
+    /// amount of data and the speed of the link.
     fn set_query_timer(&mut self, now: Now, handle: Handle) {
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        let end = query.progress + self.config.query_timeout;
+        let end = query.progress + QUERY_TIMEOUT;
         let next = match query.task {
-            // The peer that offers waits for no longer.
-            Task::Obtain(_) => query.started + OFFER_TIMEOUT,
+            // The peer that sent the OFFER waits for no longer.
+            Task::TakeOffer(_) => query.started + OFFER_TIMEOUT,
             _ if query.is_bulk() => end.min(now.monotonic + PACE_CHECK),
             _ => end,
         };
-        self.timers.set(Owner::Query(handle.place), next);
+        self.timers.set(Timer::Query(handle.place), next);
     }
 
-    /// Of the peers that take or give many records, those that take ten times as long as the others are given up, and
-    /// the next nearest take their places.
+    /// Abandons requests to peers that take ten times as long as the others to take or give records. The next nearest
+    /// replace them.
     fn replace_slow(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        if let Task::Reconcile(task) = &mut query.task {
-            task.leave_idle(now.monotonic);
+        if let Task::AntiEntropy(task) = &mut query.task {
+            task.drop_idle(now.monotonic);
         }
-        let flights = &mut self.flights;
-        let is_slow = |flight: &Handle| {
-            let flight = flights.get_mut(*flight);
-            flight.is_some_and(|flight| {
-                flight.asked.shows_pace() && query.is_held_up(flight.begun, now.monotonic)
+        let requests = &mut self.requests;
+        let is_slow = |request: &Handle| {
+            let request = requests.get_mut(*request);
+            request.is_some_and(|request| {
+                request.asked.shows_pace() && query.is_held_up(request.created, now.monotonic)
             })
         };
-        let slow: Vec<Handle> = query.flights.iter().copied().filter(is_slow).collect();
-        for flight in slow {
-            self.give_up(now, flight, out);
+        let slow: Vec<Handle> = query.requests.iter().copied().filter(is_slow).collect();
+        for request in slow {
+            self.abandon(now, request, out);
         }
     }
 
-    /// Stores a record of this node's own at the k nearest to it.
+    /// Stores a record of this node at the k nearest nodes again.
     pub(super) fn replicate(&mut self, now: Now, record: Record, out: &mut Outbox<A>) {
         let lookup = self.holders_lookup(now, &record, FAR_OF_UPKEEP);
-        let task = self.store_task(record, None, Role::Replicate, usize::MAX);
+        let task = self.store_task(record, None, StoreReason::Replicate, usize::MAX);
         self.stats.replications += 1;
         self.start(now, None, task, Some(lookup), out);
     }
 
-    /// Looks up a random point of a bucket, or the own id where that serves the bucket and all nearer ones. Where it
-    /// serves the whole table, a random point does so as well, and tells how many nodes there are.
+    /// Refreshes a bucket by a lookup of a random key. A lookup of this node's id refreshes all nearer buckets at once,
+    /// unless that would be the whole table: then a random key does so as well, and measures the size of the network.
     pub(super) fn refresh(&mut self, now: Now, bucket: u32, out: &mut Outbox<A>) {
         let lookup = match self.edge() {
             Some(edge) if edge > 0 && bucket >= edge => {
@@ -229,18 +232,18 @@ impl<A: Address> Kademlia<A> {
             }
             _ => self.bucket_lookup(now, bucket),
         };
-        let task = Task::FindNode(FindNode::contacts());
+        let task = Task::FindNode(FindNode::for_upkeep());
         self.start(now, None, task, Some(lookup), out);
     }
 
-    fn store_task(&self, record: Record, expected: Option<u64>, role: Role, enough: usize) -> Task<A> {
+    fn store_task(&self, record: Record, expected: Option<u64>, role: StoreReason, enough: usize) -> Task<A> {
         let offered_from = match role {
-            Role::Replicate => OFFERED_FROM_AGAIN,
-            Role::Publish { .. } | Role::Repair => OFFERED_FROM,
+            StoreReason::Replicate => OFFERED_FROM_AGAIN,
+            StoreReason::Publish { .. } | StoreReason::Repair => OFFERED_FROM,
         };
-        let placing = self.placing(usize::MAX, offered_from);
+        let policy = self.policy(usize::MAX, offered_from);
         let region = self.region(record.key(), record.replicas().of(self.config.k));
-        Task::Store(StoreTask::new(record, expected, role, &placing, enough, region))
+        Task::Store(StoreTask::new(record, expected, role, &policy, enough, region))
     }
 
     pub(super) fn start(
@@ -251,7 +254,7 @@ impl<A: Address> Kademlia<A> {
         lookup: Option<Lookup<A>>,
         out: &mut Outbox<A>,
     ) {
-        let (started, effort, flights) = (now.monotonic, Effort::default(), Vec::new());
+        let (started, effort, requests) = (now.monotonic, QueryStats::default(), Vec::new());
         let handle = self.queries.insert(Query {
             id,
             released: false,
@@ -259,129 +262,102 @@ impl<A: Address> Kademlia<A> {
             progress: started,
             pace: Pace::default(),
             effort,
-            flights,
+            requests,
             lookup,
             task,
         });
         self.set_query_timer(now, handle);
-        self.pump(now, handle, out);
+        self.advance(now, handle, out);
     }
 
-    /// Does what the query wants done until it waits or ends. What one call can do is bounded: a query has at most
-    /// about 2 k requests in flight, and each turn sends one, starts one bucket, or stops.
-    pub(super) fn pump(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
+    /// Carries out the actions of a query until it waits or ends. A query has at most about 2 k requests in flight, and
+    /// each turn sends one, starts a lookup, or stops, so the work of one call is bounded.
+    pub(super) fn advance(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
         self.release(now, handle, out);
         loop {
             let Some(query) = self.queries.get_mut(handle) else {
                 return;
             };
-            let todo = query.next();
-            // Who answered on this walk has proven the address.
-            let heard = matches!(&todo, Todo::Ask(contact, _) if query.has_heard_from(contact.id));
-            let hearsay = match &todo {
-                Todo::Ask(contact, _) if !heard => Some((contact, query.namers(contact.id))),
-                _ => None,
-            };
-            let dial = hearsay.map_or(Dial::Now, |(contact, namers)| self.may_dial(now, contact, namers));
-            match todo {
-                Todo::Ask(contact, _) if dial != Dial::Now => {
-                    let Some(query) = self.queries.get_mut(handle) else {
-                        return;
-                    };
-                    if dial == Dial::Later && query.defer(contact.id) {
-                        let next = now.monotonic + DIAL_CHECK;
-                        self.timers.set(Owner::Query(handle.place), next);
-                    } else {
-                        self.stats.rationed += 1;
-                        query.explain(QueryError::NotAsked);
-                        query.disbelieve(contact.id);
-                    }
+            match query.next() {
+                QueryAction::Ask(contact, request) => self.ask_peer(now, handle, contact, request, out),
+                QueryAction::Get(query) => {
+                    self.ask_store(Pending::Query(handle), StoreOp::Get { query }, out);
                 }
-                Todo::Ask(contact, request) => {
-                    let flight = self.send(now, contact, request, Purpose::Query(handle), out);
-                    if let Some(query) = self.queries.get_mut(handle) {
-                        query.flights.push(flight);
-                        query.effort.requests += 1;
-                    }
+                QueryAction::PutOwn { entries, when } => {
+                    let due = self.due_of_own(now, when, &entries);
+                    self.put(Pending::Query(handle), entries, due, Publisher::This, out);
                 }
-                Todo::Get(ask) => match self.cached(now, &ask) {
-                    Some(copy) => {
-                        let (found, next) = (vec![Found::Record(copy)], None);
-                        if let Some(query) = self.queries.get_mut(handle) {
-                            query.on_store(StoreReply::Found { found, next });
-                        }
-                    }
-                    None => self.ask_store(Pending::Query(handle), StoreOp::Get { query: ask }, out),
-                },
-                Todo::Put(entry, ownership) => {
-                    let own = ownership == Ownership::Own;
-                    let due = match own {
-                        true => self.due_of_own(now, Again::Usual, core::slice::from_ref(&entry)),
-                        false => self.due_of_others(now.unix),
-                    };
-                    self.ask_store(
-                        Pending::Query(handle),
-                        StoreOp::Put {
-                            entries: vec![entry],
-                            due,
-                            own,
-                            source: Source::UNKNOWN,
-                            sender: None,
-                        },
-                        out,
-                    );
-                }
-                Todo::Keep(entries, from) => {
+                QueryAction::PutOthers { entries, from } => {
                     let due = self.due_of_others(now.unix);
-                    // Or a neighbour could fill this store past what one sender may, by telling of what it has.
-                    let source = from.as_ref().map_or(Source::UNKNOWN, Source::of);
-                    let sender = from.map(|from| from.id);
-                    self.ask_store(
+                    self.put(
                         Pending::Query(handle),
-                        StoreOp::Put {
-                            entries,
-                            due,
-                            own: false,
-                            source,
-                            sender,
-                        },
+                        entries,
+                        due,
+                        Publisher::Other(from.as_ref()),
                         out,
                     );
                 }
-                Todo::Note { entries, again } => {
-                    let due = self.due_of_own(now, again, &entries);
-                    self.ask_store(
-                        Pending::Query(handle),
-                        StoreOp::Put {
-                            entries,
-                            due,
-                            own: true,
-                            source: Source::UNKNOWN,
-                            sender: None,
-                        },
-                        out,
-                    );
-                }
-                Todo::Store(op) => self.ask_store(Pending::Query(handle), op, out),
-                Todo::AnnounceJoined => self.announce_joined(handle, out),
-                Todo::NextBucket => {
+                QueryAction::Store(op) => self.ask_store(Pending::Query(handle), op, out),
+                QueryAction::AnnounceJoined => self.announce_joined(handle, out),
+                QueryAction::NextBucket => {
                     if !self.next_bucket(now, handle, out) {
                         return self.finish(now, handle, out);
                     }
                 }
-                Todo::LookInto { bucket } => self.look_into(now, handle, bucket),
-                Todo::WalkTo(key) => {
+                QueryAction::ProbeRegion { bucket } => self.probe_region(now, handle, bucket),
+                QueryAction::FindRegion(key) => {
                     let (region, lookup) = self.bulk_lookup(now, key);
                     if let Some(query) = self.queries.get_mut(handle)
-                        && let Task::StoreMany(task) = &mut query.task
+                        && let Task::Publish(task) = &mut query.task
                     {
                         task.begin(region);
                         query.lookup = Some(lookup);
                     }
                 }
-                Todo::Wait => return,
-                Todo::Finish => return self.finish(now, handle, out),
+                QueryAction::Wait => return,
+                QueryAction::Finish => return self.finish(now, handle, out),
             }
+        }
+    }
+
+    /// Sends a request of a query, unless the contact may not be dialled.
+    fn ask_peer(
+        &mut self,
+        now: Now,
+        handle: Handle,
+        contact: Contact<A>,
+        request: Request,
+        out: &mut Outbox<A>,
+    ) {
+        let Some(query) = self.queries.get_mut(handle) else {
+            return;
+        };
+        // A peer that has answered this lookup has proven its address.
+        let dial = match query.has_heard_from(contact.id) {
+            true => Dial::Now,
+            false => {
+                let namers = query.namers(contact.id);
+                self.may_dial(now, &contact, namers)
+            }
+        };
+        if dial == Dial::Now {
+            let request = self.send(now, contact, request, Some(handle), out);
+            if let Some(query) = self.queries.get_mut(handle) {
+                query.requests.push(request);
+                query.effort.requests += 1;
+            }
+            return;
+        }
+        let Some(query) = self.queries.get_mut(handle) else {
+            return;
+        };
+        if dial == Dial::Later && query.defer(contact.id) {
+            self.timers
+                .set(Timer::Query(handle.place), now.monotonic + DIAL_CHECK);
+        } else {
+            self.stats.dials_limited += 1;
+            query.explain(QueryError::NotAsked);
+            query.disbelieve(contact.id);
         }
     }
 
@@ -396,7 +372,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Goes on to the next bucket with room that a joining node should fill; false if there is none.
+    /// Starts the lookup of the next bucket with room; false if there is none.
     fn next_bucket(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) -> bool {
         let Some(edge) = self.edge() else {
             return false;
@@ -405,7 +381,7 @@ impl<A: Address> Kademlia<A> {
         let Some(query) = self.queries.get_mut(handle) else {
             return false;
         };
-        // The first lookup is that of the own id, the others are of random points.
+        // The first lookup was that of this node's id. The others are samples of the network size.
         if matches!(query.task, Task::Bootstrap(Bootstrap { bucket: Some(_), .. }))
             && let Some(lookup) = query.lookup.take()
         {
@@ -420,7 +396,7 @@ impl<A: Address> Kademlia<A> {
         let before = join.bucket.unwrap_or_default();
         let (contacts, capacity) = (self.table.bucket_len(before), self.table.bucket_capacity(before));
         let first = join.next_bucket(contacts, capacity, self.config.k);
-        // Those from the edge on were filled by looking up the own id, as far as there is anybody to fill them.
+        // The lookup of this node's id has filled the nearer buckets.
         let Some(bucket) = (first..edge).find(|&bucket| self.table.has_room(bucket)) else {
             return false;
         };
@@ -432,34 +408,32 @@ impl<A: Address> Kademlia<A> {
         true
     }
 
-    fn finish(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
+    pub(super) fn finish(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
         let Some(query) = self.end(now, handle, out) else {
             return;
         };
         self.after_end(now, &query, out);
-        if let Some(id) = query.id {
-            let (outcome, effort) = (
-                query.outcome(self.table.len(), now.monotonic),
-                query.effort(now.monotonic),
-            );
-            out.push(Output::Event(if query.released {
-                Event::Placed {
-                    query: id,
-                    outcome,
-                    effort,
-                }
-            } else {
-                Event::QueryFinished {
-                    query: id,
-                    outcome,
-                    effort,
-                }
-            }));
+        let Some(id) = query.id else { return };
+        let outcome = query.outcome(self.table.len(), now.monotonic);
+        let effort = query.effort(now.monotonic);
+        match (query.released, outcome) {
+            (false, outcome) => out.push(Output::Event(Event::QueryFinished {
+                query: id,
+                outcome,
+                effort,
+            })),
+            (true, Ok(outcome)) => out.push(Output::Event(Event::Placed {
+                query: id,
+                outcome,
+                effort,
+            })),
+            // Some peers had stored the record before.
+            (true, Err(_)) => {}
         }
     }
 
-    /// Tells the application that enough hold its record. The rest is told in the background, unless there is too much
-    /// of that already.
+    /// Notifies the application that enough peers hold its record. The query continues in the background, unless too
+    /// many do.
     fn release(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
         let contacts = self.table.len();
         let Some(query) = self.queries.get_mut(handle) else {
@@ -486,41 +460,34 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Takes a query out and cancels what it still has in flight.
+    /// Removes a query and ends its requests.
     fn end(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) -> Option<Query<A>> {
         let query = self.queries.remove(handle)?;
-        self.timers.clear(Owner::Query(handle.place));
-        for &flight in &query.flights {
-            self.leave_flight(now, flight, out);
+        self.timers.clear(Timer::Query(handle.place));
+        for &request in &query.requests {
+            self.release_request(now, request, out);
         }
         Some(query)
     }
 
-    /// What follows from the end of a query: repairs, and the next of a series.
+    /// Starts what follows from the end of a query: repairs, and the next one of a series.
     fn after_end(&mut self, now: Now, query: &Query<A>, out: &mut Outbox<A>) {
         match &query.task {
             Task::FindValue(task) => {
-                // Reads that end quickly must not pile up repairs of holders that are slow; the next read repairs as
-                // well.
+                // Fast reads must not accumulate repairs at slow holders. The next read repairs them as well.
                 let room = self.queries.len() < self.config.max_queries.saturating_mul(2);
                 if let Some((record, stale)) = task.repair().filter(|_| room) {
                     self.start(now, None, Task::Store(StoreTask::at(record, stale)), None, out);
                 }
-                match task.kind() {
-                    _ if query.id.is_some() => {}
-                    Kind::Mutable => {
-                        self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
-                        self.kept_up(now, task, out);
-                        self.scan_due(now, out);
-                    }
-                    Kind::Immutable => self.keep_copy(now, task),
-                    Kind::Provider => {}
+                if query.id.is_none() {
+                    self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
+                    self.adopt_newer_version(now, task, out);
+                    self.scan_due(now, out);
                 }
             }
-            Task::Store(task) if task.role() == Role::Replicate => {
+            Task::Store(task) if task.role() == StoreReason::Replicate => {
                 self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
-                // What is still due would be found again at once and handed on without end: the next scan is soon
-                // enough.
+                // Records that are still due wait for the next scan, or they would be sent again at once.
                 self.maintenance.more_due &= task.is_noted();
                 self.scan_due(now, out);
             }
@@ -531,15 +498,14 @@ impl<A: Address> Kademlia<A> {
                 self.maintenance.refreshing = false;
                 self.refresh_next(now, out);
             }
-            Task::Sweep(task) => self.swept(now, task, out),
-            Task::Reconcile(task) => self.reconciled(task, query.id.is_none()),
-            Task::Obtain(task) => self.answer_offer(task, out),
-            Task::FindNode(_)
-            | Task::Store(_)
-            | Task::StoreMany(_)
-            | Task::Bootstrap(_)
-            | Task::Ping(_)
-            | Task::Ask(_) => {}
+            Task::Publish(task) => {
+                if let Some(republished) = task.republished() {
+                    self.on_republished(now, republished, out);
+                }
+            }
+            Task::AntiEntropy(task) => self.on_records_compared(task, query.id.is_none()),
+            Task::TakeOffer(task) => self.answer_offer(task, out),
+            Task::FindNode(_) | Task::Store(_) | Task::Bootstrap(_) | Task::Single(_) => {}
         }
     }
 }
@@ -550,7 +516,7 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::{Config, Contact, Input};
+    use crate::{Config, Contact};
 
     #[test]
     fn a_ping_that_was_not_sent_says_so() {
@@ -558,20 +524,16 @@ mod tests {
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now);
         let mut out = Outbox::new();
         let (mut sent, mut not_asked) = (0, 0);
-        // All at one host, which is dialled a few times at once.
+        // All have the address of one host.
         for n in 1..=10 {
             let address = SocketAddr::from(([198, 18, 0, 1], 4000 + n));
             let contact = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), address);
-            let (query, command) = (QueryId(u64::from(n)), Command::Ping { contact });
-            machine.handle(now, Input::Command { query, command }, &mut out);
+            machine.query(now, Command::Ping { contact }, &mut out);
             while let Some(output) = out.pop() {
                 match output {
                     Output::Request { .. } => sent += 1,
                     Output::Event(Event::QueryFinished { outcome, .. }) => {
-                        assert!(
-                            matches!(outcome, Outcome::Failed(QueryError::NotAsked)),
-                            "{outcome:?}"
-                        );
+                        assert!(matches!(outcome, Err(QueryError::NotAsked)), "{outcome:?}");
                         not_asked += 1;
                     }
                     other => panic!("{other:?}"),

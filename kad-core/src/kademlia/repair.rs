@@ -1,58 +1,75 @@
-//! Keeping the records of others where they belong: with those that are responsible for them.
+//! Keeps the records of others at the nodes that are responsible for them.
 //!
-//! Nobody hands a record on because an hour has passed. Every node compares what it holds of the keys for which it is
-//! responsible (`table/responsibility.rs`) with a few of those that are responsible for the same, and fetches what it
-//! lacks (`query/reconcile.rs`). So a newcomer, a node that comes back, and one that moved up because a holder died
-//! each get what they lack once, from one peer and not from k; and where nothing has changed, it costs a hundred bytes
-//! an hour and peer however many records there are.
+//! Holders do not republish records of others periodically. Each node compares the records for whose keys it is
+//! responsible (`table/responsibility.rs`) with a few other holders, and fetches the missing ones
+//! (`query/anti_entropy.rs`). So a new node, one that returns, and one that becomes a holder because another one died
+//! each get the missing records once, from one peer and not from k. If nothing has changed, it costs a hundred bytes an
+//! hour for each peer, whatever the number of records.
 //!
-//! Two cases are left. A node that leaves *hands over*: whoever moves up in its place is given what is missing there.
-//! And a record that a node holds without being responsible for it any more might be the last copy, if the holders have
-//! all changed while the node was away. So it is compared with one of those nearest to it from time to time, and given
-//! if it is missing there.
+//! Two cases are left. A node that leaves *hands over* its records: the nodes that become holders in its place get
+//! those that they lack. And a record that a node holds without being responsible for it may be the last copy, if all
+//! holders changed while the node was offline. So it is compared with one of the nearest nodes from time to time, and
+//! sent if it is missing there.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::serving::Publisher;
 use super::{Kademlia, Pending};
-use crate::query::{Direction, Reconcile, Task, Visit};
+use crate::query::{AntiEntropy, Direction, Task, Visit};
 use crate::summary::{MAX_PREFIX_BITS, PARTS};
 use crate::{
-    Address, Contact, Key, NodeId, Now, Outbox, Prefix, Record, ReplicaClass, Segment, Source, StoreEntry,
-    StoreOp, UnixTime,
+    Address, Contact, Duration, Key, NodeId, Now, Outbox, Prefix, Record, ReplicaClass, Segment, StoreEntry,
+    UnixTime,
 };
 
-/// A record that this node holds without being responsible for it is compared with one of so many that are nearest to
-/// it.
+/// Holders with which each comparison takes place: one may have no records, and one may lie.
+const REPAIR_PEERS: usize = 3;
+
+/// A repair of this age is replaced by the next one, which draws other peers and fetches the rest. Peers that send one
+/// useless record every few seconds could otherwise keep it running for seven hours.
+const LONGEST_REPAIR: Duration = Duration::from_secs(600);
+
+/// A record that this node holds without being responsible for it is compared with one of the 3 nearest nodes.
 const ASKED_OF_NEAREST: usize = 3;
 
-/// Points of a part at which is looked who moves up: it may not be the same everywhere.
+/// Random points of each part for which the new holder is determined: it may differ within the part.
 const POINTS_OF_PART: usize = 2;
 
 impl<A: Address> Kademlia<A> {
-    /// Starts to compare what this node holds with others.
+    /// Starts to compare the records of this node with other holders.
     pub(super) fn repair(&mut self, now: Now, out: &mut Outbox<A>) {
+        let overdue = self.queries.iter().find_map(|(handle, query)| {
+            let is_repair =
+                matches!(&query.task, Task::AntiEntropy(task) if task.direction() == Direction::Pull);
+            (is_repair && query.started + LONGEST_REPAIR <= now.monotonic).then_some(handle)
+        });
+        if let Some(overdue) = overdue {
+            self.finish(now, overdue, out);
+        }
         if self.holder().is_none() || self.maintenance.repairing || self.table.is_empty() {
             return;
         }
         let segments = self.responsibilities();
         let (mut rounds, mut visited) = (Vec::new(), BTreeSet::new());
-        // A newcomer may begin with one that has nothing either.
-        let thorough = self.stats.repairs == 0;
-        let peers = self.config.repair_peers;
-        for _ in 0..if thorough { peers.max(self.config.k) } else { peers } {
+        // The first peers of a new node may lie, or have no records either.
+        let thorough = !self.maintenance.has_repaired;
+        for _ in 0..if thorough {
+            REPAIR_PEERS.max(self.config.k)
+        } else {
+            REPAIR_PEERS
+        } {
             rounds.push(self.round(&segments, &mut visited));
         }
-        let spare = rounds.split_off(peers);
+        let spare = rounds.split_off(REPAIR_PEERS);
         self.maintenance.repairing = true;
         self.stats.repairs += 1;
-        let task = Reconcile::new(Direction::Draw, rounds, thorough).or_else(spare);
-        self.start(now, None, Task::Reconcile(task), None, out);
+        let task = AntiEntropy::new(Direction::Pull, rounds, thorough).or_else(spare);
+        self.start(now, None, Task::AntiEntropy(task), None, out);
     }
 
-    /// The records for which this node is responsible: those for whose keys it knows fewer nearer nodes than there are
-    /// replicas.
+    /// The segments for which this node is responsible: it knows fewer nearer nodes than there are replicas.
     fn responsibilities(&self) -> Vec<Segment> {
         let of_class = |replicas: ReplicaClass| {
             let prefixes = self.table.responsibilities(replicas.of(self.config.k));
@@ -63,20 +80,19 @@ impl<A: Address> Kademlia<A> {
         ReplicaClass::EACH.into_iter().flat_map(of_class).collect()
     }
 
-    /// Peers who together should hold everything in these segments, and who are not visited yet: as few as there can
-    /// be.
+    /// The fewest peers that together should hold all records of these segments, without those visited before.
     fn round(&mut self, segments: &[Segment], visited: &mut BTreeSet<NodeId>) -> Vec<Visit<A>> {
         let mut left: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let point = self.point_in(segment.prefix);
-            // Who is one of the holders of this point may not be so of others of the part; who is nearer likely is.
+            // A holder of this point may not be one of other points of the part; the nearer half likely is.
             let mut holders = self.nearest(point, segment.replicas.of(self.config.k).div_ceil(2));
             holders.retain(|holder| !visited.contains(&holder.id));
             left.push((segment, holders));
         }
         let mut visits = Vec::new();
         loop {
-            // Who can tell of most; by chance, if several can.
+            // The peer that shares most segments; a random one, if there are several.
             let mut shares: BTreeMap<NodeId, (usize, u64, &Contact<A>)> = BTreeMap::new();
             for holder in left.iter().flat_map(|(_, holders)| holders) {
                 let dice = self.rng.next_u64();
@@ -98,16 +114,16 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Gives the records of a node that leaves to their new holders: in each part the node that becomes the last of the
-    /// closest.
-    pub(super) fn handing_over(&mut self) -> Reconcile<A> {
+    /// Sends the records of a node that leaves to their new holders: in each part the node that becomes the last of the
+    /// k nearest.
+    pub(super) fn handoff(&mut self) -> AntiEntropy<A> {
         let mut heirs: BTreeMap<NodeId, Visit<A>> = BTreeMap::new();
         for segment in self.responsibilities() {
             let replicas = segment.replicas.of(self.config.k);
             let parts = segment.parts().unwrap_or([segment; PARTS]);
             for part in parts.into_iter().flat_map(|part| [part; POINTS_OF_PART]) {
                 let point = self.point_in(part.prefix);
-                // With fewer others than replicas everybody has everything.
+                // With fewer nodes than replicas each one has all records.
                 if let Some(heir) = self.nearest(point, replicas).into_iter().nth(replicas - 1) {
                     heirs.entry(heir.id).or_insert((heir, Vec::new())).1.push(part);
                 }
@@ -118,13 +134,13 @@ impl<A: Address> Kademlia<A> {
             parts.dedup();
             (heir, parts)
         });
-        Reconcile::new(Direction::Hand, vec![visits.collect()], true)
+        AntiEntropy::new(Direction::Push, vec![visits.collect()], true)
     }
 
-    /// Records of others whose time has come. Where this node is responsible for them that is all; the others are
-    /// compared with somebody who is.
-    pub(super) fn look_after(&mut self, now: Now, records: Vec<Record>, out: &mut Outbox<A>) {
-        // Who only asks is responsible for nothing, and gives away what it once took in.
+    /// Checks records of others that are due. Those for which this node is not responsible are compared with a node
+    /// that is.
+    pub(super) fn check_stray_records(&mut self, now: Now, records: Vec<Record>, out: &mut Outbox<A>) {
+        // A client is responsible for no records, and hands over those that it has.
         let segments = match self.holder() {
             None if self.read_only => Vec::new(),
             _ => self.responsibilities(),
@@ -165,38 +181,40 @@ impl<A: Address> Kademlia<A> {
             .collect();
         if !visits.is_empty() {
             self.maintenance.handing = true;
-            let task = Reconcile::new(Direction::Hand, vec![visits], true);
-            self.start(now, None, Task::Reconcile(task), None, out);
+            let task = AntiEntropy::new(Direction::Push, vec![visits], true);
+            self.start(now, None, Task::AntiEntropy(task), None, out);
         }
-        if !noted.is_empty() {
-            let op = StoreOp::Put {
-                entries: noted.into_iter().map(StoreEntry::from).collect(),
-                due: self.due_of_others(now.unix),
-                own: false,
-                source: Source::UNKNOWN,
-                sender: None,
-            };
-            self.ask_store(Pending::Note, op, out);
+        let (ours, strays): (Vec<_>, Vec<_>) = noted.into_iter().partition(is_ours);
+        for (records, interval) in [
+            (ours, self.config.stray_check()),
+            (strays, self.config.stray_recheck()),
+        ] {
+            if !records.is_empty() {
+                let entries = records.into_iter().map(StoreEntry::from).collect();
+                let due = now.unix + self.rng.shortened(interval);
+                self.put(Pending::Note, entries, due, Publisher::Other(None), out);
+            }
         }
     }
 
     /// A comparison has ended; `own` if the node itself began it.
-    pub(super) fn reconciled(&mut self, task: &Reconcile<A>, own: bool) {
+    pub(super) fn on_records_compared(&mut self, task: &AntiEntropy<A>, own: bool) {
         match task.direction() {
-            Direction::Draw => {
+            Direction::Pull => {
                 self.maintenance.repairing = false;
-                self.stats.records_drawn += task.moved();
+                self.maintenance.has_repaired |= task.is_useful();
+                self.stats.records_pulled += task.moved();
             }
-            Direction::Hand => {
+            Direction::Push => {
                 self.maintenance.handing &= !own;
-                self.stats.records_handed += task.moved();
+                self.stats.records_pushed += task.moved();
             }
         }
     }
 
-    /// When a record of somebody else is looked after next.
+    /// When a record of others is checked next.
     pub(super) fn due_of_others(&mut self, now: UnixTime) -> UnixTime {
-        now + self.rng.shortened(self.config.look_after)
+        now + self.rng.shortened(self.config.stray_check())
     }
 
     pub(super) fn point_in(&mut self, prefix: Prefix) -> Key {
@@ -206,7 +224,7 @@ impl<A: Address> Kademlia<A> {
         Key::from_limbs([top, self.rng.next_u64(), 0, 0])
     }
 
-    /// The nearest contacts that have not just failed.
+    /// The nearest contacts whose last request did not fail.
     fn nearest(&mut self, point: Key, count: usize) -> Vec<Contact<A>> {
         let closest = self.table.closest(point, count, &mut self.scratch);
         let alive = closest.filter(|entry| entry.failures == 0);

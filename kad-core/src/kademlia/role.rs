@@ -1,15 +1,14 @@
-//! Serving, or only asking: a node changes its role while it runs, and so do its peers.
+//! Server and client mode, of this node and of its peers.
 //!
-//! Who only asks is in nobody's table. It says so with every request, and answers every request with *read-only*, PINGs
-//! included: whoever reads either forgets it at once, so tables are right after one exchange in either direction. What
-//! a peer has said last counts, also for answers to what was asked before.
+//! Client nodes are in no routing table. A client says so with each request, and rejects each request with *read-only*,
+//! PINGs included. Peers remove it when they get either, so tables are right after one exchange in either direction.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::lookups::FAR_OF_UPKEEP;
 use crate::query::{FindNode, Task};
-use crate::timers::Owner;
+use crate::timers::Timer;
 use crate::{Address, Contact, Event, NodeId, Now, Outbox, Output};
 
 impl<A: Address> Kademlia<A> {
@@ -23,57 +22,48 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         if !read_only {
-            self.come_forward(now, out);
+            self.switch_to_server(now, out);
         } else if stored && !self.maintenance.handing {
-            // Those that move up in its place are asked with the word that it only asks, so they know that it is gone.
+            // The requests tell the new holders that this node is a client now.
             self.maintenance.handing = true;
-            let task = self.handing_over();
-            self.start(now, None, Task::Reconcile(task), None, out);
+            let task = self.handoff();
+            self.start(now, None, Task::AntiEntropy(task), None, out);
         }
     }
 
-    /// The neighbourhood learns of this node as it is asked, some seconds later once more: a request that was on its
-    /// way when the role changed may come last. Before long the node fetches what it is responsible for now.
-    fn come_forward(&mut self, now: Now, out: &mut Outbox<A>) {
+    /// Announces this node to its neighbourhood by a lookup of this node's id, and some seconds later by another one,
+    /// because a request that was sent in client mode may arrive last. Soon after, the node fetches the records that it
+    /// should hold.
+    fn switch_to_server(&mut self, now: Now, out: &mut Outbox<A>) {
         let lookup = self.own_lookup(now, FAR_OF_UPKEEP, Vec::new());
         self.maintenance.refreshing = true;
-        let task = Task::FindNode(FindNode::contacts());
+        let task = Task::FindNode(FindNode::for_upkeep());
         self.start(now, None, task, Some(lookup), out);
         self.maintenance
-            .begin_anew(&self.config, &mut self.rng, now.monotonic);
-        self.timers.set(Owner::Maintenance, self.maintenance.next());
+            .restart(&self.config, &mut self.rng, now.monotonic);
+        self.timers.set(Timer::Maintenance, self.maintenance.next());
     }
 
-    /// A peer says with a request that it only asks, or is about to stop: nobody is to route through it. What comes from
-    /// another address than that of the contact may be from a second node with the same key. The driver finds out: a PING
-    /// to the contact could go over the connection with the other one.
+    /// Notes the mode of a peer for the requests to it: their responses may be older.
+    pub(super) fn set_mode_of(&mut self, id: NodeId, is_client: bool) {
+        let requests = self.requests.values_mut();
+        let requests = requests.filter(|request| request.contact.id == id);
+        requests.for_each(|request| request.is_to_client = is_client);
+    }
+
+    /// A peer is in client mode or is about to stop: it leaves the table. A request from another address than that of
+    /// the contact may come from a second node with the same key. The driver finds out, because a PING to the contact
+    /// could use the connection to the other node.
     pub(super) fn on_client(&mut self, now: Now, from: &Contact<A>, out: &mut Outbox<A>) {
+        self.set_mode_of(from.id, true);
         let known = self.table.get(from.id).map(|entry| entry.contact.clone());
         match known.filter(|known| known.address != from.address) {
-            Some(_) if self.is_elsewhere(now, from) => {}
+            Some(_) if self.is_duplicate(now, from) => {}
             Some(known) => out.push(Output::Event(Event::ContactMoved {
                 from: known,
                 to: from.clone(),
             })),
             None => self.drop_contact(now, from.id, out),
-        }
-    }
-
-    /// A peer says with a request whether it serves. What it was asked before may still be answered by what it was
-    /// then.
-    pub(super) fn note_role_of(&mut self, id: NodeId, read_only: bool) {
-        if !read_only && self.declined == 0 {
-            return;
-        }
-        for flight in self.flights.values_mut().filter(|flight| flight.contact.id == id) {
-            if flight.declined != read_only {
-                flight.declined = read_only;
-                if read_only {
-                    self.declined += 1;
-                } else {
-                    self.declined -= 1;
-                }
-            }
         }
     }
 }

@@ -1,29 +1,33 @@
-//! Serving peers, and what the store answers.
+//! Answers requests of peers, and takes the replies of the store.
+//!
+//! A STORE is rejected as a whole ([`Rejection`]) if this node is in client mode or busy, or if there are too many
+//! records. Single records are refused ([`Verdict`]) in this order: by verification and the policy of the driver
+//! (`kad-node/src/storage/policy.rs`), by `admission.rs`, and by the rules for versions and quotas in `kad-store`.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::query::{Obtain, OfferState, OfferedValue, Task, card_of};
+use crate::query::{OfferState, OfferedValue, TakeOffer, Task, peer_record_of};
 use crate::slab::Handle;
 use crate::summary::{MAX_COMPARED, MAX_PREFIX_BITS};
 use crate::table::Entry;
 use crate::{
-    Address, Contact, Difference, Duration, FindValue, Fingerprint, Found, Instant, Key, Kind,
-    MAX_CARD_BYTES, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_RECORDS, Now, Offered, Outbox, Output, Record,
-    Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreId, StoreOp, StoreReply,
-    Verdict,
+    Address, Contact, Difference, Duration, FindValue, Fingerprint, Found, Instant, Key, Kind, MAX_CLOSER,
+    MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORDS, Now, Offered, Outbox, Output, QUERY_TIMEOUT,
+    Record, Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreId, StoreOp,
+    StoreReply, UnixTime, Verdict, has_share,
 };
 
-/// Contacts looked at beyond those that are told, in the place of the asker and of those that are flagged.
+/// Contacts that are looked up beyond those that are named, to replace the caller and failed ones.
 const SPARE: usize = 5;
 
-/// Operations that are counted as failed at once; the next ones follow when expired records are removed again.
+/// Store operations that fail at once for lack of a reply; further ones fail a minute later.
 const MAX_LOST: usize = 256;
 
-/// OFFERs that are served at a time. Each may have half a MiB of values in memory.
+/// OFFERs that are carried out at a time. Each may have half a MiB of values in memory.
 const MAX_OFFERS: usize = 64;
 
-/// OFFERs of one peer that are served at a time. A publisher sends one for each region that it stores to.
+/// OFFERs of one peer that are carried out at a time. A publisher sends one for each region.
 const MAX_OFFERS_OF_PEER: usize = 8;
 
 /// An operation that the store has not answered yet.
@@ -33,48 +37,88 @@ pub(super) struct Operation<A> {
     since: Instant,
 }
 
-/// How long a contact of a small network may be silent while clients ask for contacts.
+/// A node of a small network PINGs contacts that were idle for this time when a client asks for contacts.
 const LONGEST_SILENCE: Duration = Duration::from_secs(60);
 
-/// What waits for the store.
+/// The node that keeps a record alive by republishing it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Publisher<'a, A> {
+    /// This node.
+    This,
+    /// Another node. The peer that sent the record has a quota in the store; there is none if this node chose the
+    /// record.
+    Other(Option<&'a Contact<A>>),
+}
+
+/// What a store operation is for.
 #[derive(Debug)]
 pub(super) enum Pending<A> {
-    /// A query of ours.
+    /// A query of this node.
     Query(Handle),
-    /// A peer that asked FIND_VALUE.
+    /// A FIND_VALUE of a peer.
     Get {
         from: Contact<A>,
         reply_to: ReplyId,
         ask: FindValue,
     },
-    /// A peer that asked FIND_NODE, and wants the card of the target.
-    Card {
+    /// A FIND_NODE of a peer that wants the peer record of the target.
+    PeerRecord {
         from: Contact<A>,
         reply_to: ReplyId,
         target: Key,
     },
-    /// A peer that asked STORE; the verdicts that are already known.
+    /// A STORE of a peer. `verdicts` has those that are known before the store answers.
     Put {
         from: Contact<A>,
         reply_to: ReplyId,
         verdicts: Vec<Option<Verdict>>,
-        /// Of those that the store judges.
+        /// The records that the store decides about.
         slots: Vec<Slot>,
         target: Key,
     },
-    /// A peer that asked COMPARE; which of the parts that it asked for the store was given.
+    /// A COMPARE of a peer, and which of its parts the store was asked about.
     Compare { reply_to: ReplyId, shown: Vec<bool> },
-    /// A peer that asked FETCH, or whether this node can store.
+    /// A FETCH of a peer, or its question whether this node can store records.
     Fetch { reply_to: ReplyId },
-    /// Our own question for due records.
+    /// Reading due records.
     Due,
-    /// Our own note of when records are due next.
+    /// Noting when records are due next.
     Note,
-    /// Our own removal of expired records.
+    /// Removing expired records.
     Expire,
 }
 
 impl<A: Address> Kademlia<A> {
+    /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
+    pub(super) fn on_sender(
+        &mut self,
+        now: Now,
+        from: &Contact<A>,
+        authenticated: bool,
+        read_only: bool,
+        out: &mut Outbox<A>,
+    ) {
+        self.stats.requests_received += 1;
+        if !authenticated {
+            if !read_only && self.is_unverified(from) {
+                self.probe(now, from.clone(), out);
+            }
+            return;
+        }
+        self.mark_alive(now, from);
+        if read_only {
+            self.on_client(now, from, out);
+        } else if self.table.wants(from) && !self.is_duplicate(now, from) {
+            self.set_mode_of(from.id, false);
+            self.probe(now, from.clone(), out);
+        }
+    }
+
+    /// Whether a peer is missing in the routing table only because it has not answered yet.
+    fn is_unverified(&self, peer: &Contact<A>) -> bool {
+        self.table.get(peer.id).is_none() && self.table.wants(peer)
+    }
+
     pub(super) fn on_request(
         &mut self,
         now: Now,
@@ -84,31 +128,23 @@ impl<A: Address> Kademlia<A> {
         request: Request,
         out: &mut Outbox<A>,
     ) {
-        self.stats.requests_received += 1;
-        self.shunned.forgive(from.id);
-        self.suspects.forgive(from.id);
-        self.note_role_of(from.id, read_only);
-        if read_only {
-            self.on_client(now, from, out);
-        } else if self.table.wants(from) && !self.is_elsewhere(now, from) {
-            self.probe(now, from.clone(), out);
-        }
         if read_only && matches!(request, Request::FindNode { .. } | Request::FindValue(_)) {
             self.verify_contacts(now, out);
         }
         let response = match request {
-            // A PONG would be taken for a sign that it serves. Whoever reads this forgets the node at once.
+            // A PONG would be taken for a sign of server mode. The peer removes this node from its table.
             _ if self.read_only => self.reject(Rejection::ReadOnly),
             Request::Ping => Response::Pong {
                 unix: now.unix,
                 observed: from.address.clone(),
             },
-            // Where too much waits for the store, contacts are better than nothing.
-            Request::FindNode { target, card: true }
-                if self.pending.len() < self.config.max_pending_requests =>
-            {
-                let (from, query) = (from.clone(), card_of(target));
-                let pending = Pending::Card {
+            // If too many operations wait for the store, contacts alone are better than nothing.
+            Request::FindNode {
+                target,
+                peer_record: true,
+            } if self.pending.len() < self.config.tuning.max_pending_requests => {
+                let (from, query) = (from.clone(), peer_record_of(target));
+                let pending = Pending::PeerRecord {
                     from,
                     reply_to,
                     target,
@@ -117,15 +153,14 @@ impl<A: Address> Kademlia<A> {
             }
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: self.closer(target, from),
-                card: None,
+                peer_record: None,
             },
-            Request::FindValue(ask) if let Some(cached) = self.cached_answer(now, &ask) => cached,
             Request::FindValue(_)
             | Request::Store { .. }
             | Request::Offer { .. }
             | Request::Compare { .. }
             | Request::Fetch { .. }
-                if self.pending.len() >= self.config.max_pending_requests =>
+                if self.pending.len() >= self.config.tuning.max_pending_requests =>
             {
                 self.reject(Rejection::Busy)
             }
@@ -140,16 +175,10 @@ impl<A: Address> Kademlia<A> {
             Request::Store { entries } if entries.is_empty() && !self.config.stores => {
                 self.reject(Rejection::StoresNothing)
             }
-            // Somebody asks whether this node can store. Its store says so.
+            // An empty STORE asks whether this node can store records. The store answers.
             Request::Store { entries } if entries.is_empty() => {
-                let op = StoreOp::Put {
-                    entries,
-                    due: now.unix,
-                    own: false,
-                    source: Source::UNKNOWN,
-                    sender: None,
-                };
-                return self.ask_store(Pending::Fetch { reply_to }, op, out);
+                let pending = Pending::Fetch { reply_to };
+                return self.put(pending, entries, now.unix, Publisher::Other(None), out);
             }
             Request::Store { entries } if entries.len() > MAX_RECORDS => self.reject(Rejection::Malformed),
             Request::Store { entries } => return self.on_store_request(now, from, reply_to, entries, out),
@@ -158,7 +187,11 @@ impl<A: Address> Kademlia<A> {
             }
             Request::Offer { entries } => match self.has_room_for_offer(from) {
                 true => return self.on_offer(now, from, reply_to, entries, out),
-                false => self.reject(Rejection::Busy),
+                // After a rejection, the publisher would choose a node that is not one of the closest.
+                false => Response::Stored {
+                    verdicts: alloc::vec![Verdict::Wanted; entries.len()],
+                    closer: self.closer(entries[0].key, from),
+                },
             },
             Request::Compare { parts } if !is_in_order(&parts) => self.reject(Rejection::Malformed),
             Request::Compare { mut parts } => {
@@ -192,25 +225,47 @@ impl<A: Address> Kademlia<A> {
         out.push(Output::Response { reply_to, response });
     }
 
-    /// Whether a peer should hold the records of a segment as well, for all that is known. To others it looks as if this
-    /// node held nothing there: values are for those that know their keys.
+    /// Whether a peer may be a holder of a segment as well. For other peers the segment looks empty, because only those
+    /// that know a key may read its value.
     fn is_holder(&self, peer: &Contact<A>, segment: Segment) -> bool {
         let replicas = segment.replicas.of(self.config.k);
-        self.table.may_be_responsible(peer.id, segment.prefix, replicas)
+        !self.is_unverified(peer) && self.table.may_be_responsible(peer.id, segment.prefix, replicas)
     }
 
-    /// Gives the store an operation, and notes what waits for it.
+    /// Asks the store to write records.
+    pub(super) fn put(
+        &mut self,
+        pending: Pending<A>,
+        entries: Vec<StoreEntry>,
+        due: UnixTime,
+        publisher: Publisher<'_, A>,
+        out: &mut Outbox<A>,
+    ) {
+        let (own, from) = match publisher {
+            Publisher::This => (true, None),
+            Publisher::Other(from) => (false, from),
+        };
+        let op = StoreOp::Put {
+            entries,
+            due,
+            own,
+            source: from.map_or(Source::UNKNOWN, Source::of),
+            sender: from.map(|from| from.id),
+        };
+        self.ask_store(pending, op, out);
+    }
+
+    /// Starts a store operation.
     pub(super) fn ask_store(&mut self, pending: Pending<A>, op: StoreOp, out: &mut Outbox<A>) {
         let since = self.now.monotonic;
         let id = StoreId(self.pending.insert(Operation { pending, since }).to_u64());
         out.push(Output::Store { id, op });
     }
 
-    /// Counts operations as failed that the store has not answered within [`Config::query_timeout`](crate::Config): a
-    /// reply that was lost must not end republishing, nor leave no room for requests of peers.
+    /// Ends operations that the store has not answered within [`QUERY_TIMEOUT`] as failed. A
+    /// lost reply must neither stop republishing nor use up [`Tuning::max_pending_requests`](crate::Tuning).
     pub(super) fn fail_lost_operations(&mut self, now: Now, out: &mut Outbox<A>) {
-        let timeout = self.config.query_timeout;
-        let is_lost = |operation: &Operation<A>| operation.since + timeout <= now.monotonic;
+        let is_lost = |operation: &Operation<A>| operation.since + QUERY_TIMEOUT <= now.monotonic;
         let lost = self.pending.iter().filter(|(_, operation)| is_lost(operation));
         let lost: Vec<Handle> = lost.map(|(handle, _)| handle).take(MAX_LOST).collect();
         for handle in lost {
@@ -218,8 +273,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// In a network of at most k nodes every answer names all contacts, so one that has died would delay each client
-    /// until the refresh interval is over. So when a client asks, contacts are PINGed that were silent for a minute.
+    /// In a network of at most k nodes every response names all contacts, so a dead one would delay each client until
+    /// the refresh interval is over. So a request of a client causes PINGs to contacts that were idle for a minute.
     fn verify_contacts(&mut self, now: Now, out: &mut Outbox<A>) {
         if self.table.len() > self.config.k || self.read_only {
             return;
@@ -246,13 +301,13 @@ impl<A: Address> Kademlia<A> {
             .iter()
             .find_map(|entry| entry.record.as_ref().ok())
             .map(crate::Record::key);
-        let (verdicts, slots) = self.turn_away(now, &entries);
+        let (verdicts, slots) = self.check_admission(now, &entries);
         let target = match target {
             Some(target) if !slots.is_empty() => target,
             _ => {
                 let verdicts: Vec<_> = verdicts.into_iter().flatten().collect();
                 self.tally(&verdicts);
-                // Whoever sent it to the wrong one is told of better ones.
+                // The sender learns of nearer nodes.
                 let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
                 let response = Response::Stored { verdicts, closer };
                 return out.push(Output::Response { reply_to, response });
@@ -260,7 +315,6 @@ impl<A: Address> Kademlia<A> {
         };
         let mut admitted = verdicts.iter().map(Option::is_none);
         entries.retain(|_| admitted.next().unwrap_or_default());
-        let (source, sender) = (Source::of(from), Some(from.id));
         let due = self.due_of_others(now.unix);
         let pending = Pending::Put {
             from: from.clone(),
@@ -269,31 +323,22 @@ impl<A: Address> Kademlia<A> {
             slots,
             target,
         };
-        let op = StoreOp::Put {
-            entries,
-            due,
-            own: false,
-            source,
-            sender,
-        };
-        self.ask_store(pending, op, out);
+        self.put(pending, entries, due, Publisher::Other(Some(from)), out);
     }
 
-    /// Whether another OFFER of a peer can be served, which may hold some values in memory while others are fetched.
+    /// Whether another OFFER of a peer may start.
     fn has_room_for_offer(&self, from: &Contact<A>) -> bool {
-        let offers = self.queries.iter().filter_map(|(_, query)| match &query.task {
-            Task::Obtain(task) => Some(task.from.id),
-            _ => None,
-        });
-        let (mut all, mut of_peer) = (0, 0);
-        for id in offers {
-            all += 1;
-            of_peer += usize::from(id == from.id);
-        }
-        all < MAX_OFFERS && of_peer < MAX_OFFERS_OF_PEER
+        let senders = || {
+            self.queries.iter().filter_map(|(_, query)| match &query.task {
+                Task::TakeOffer(task) => Some(&task.from),
+                _ => None,
+            })
+        };
+        senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_OF_PEER
+            && has_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
     }
 
-    /// Takes what this node should hold of the values that a peer offers, and answers then.
+    /// Stores the offered values of which this node is a holder, and answers then.
     fn on_offer(
         &mut self,
         now: Now,
@@ -319,12 +364,12 @@ impl<A: Address> Kademlia<A> {
                 state,
             });
         }
-        let task = Task::Obtain(Obtain::new(from.clone(), reply_to, values));
+        let task = Task::TakeOffer(TakeOffer::new(from.clone(), reply_to, values));
         self.start(now, None, task, None, out);
     }
 
-    /// Answers the peer whose OFFER was carried out as far as possible.
-    pub(super) fn answer_offer(&mut self, task: &Obtain<A>, out: &mut Outbox<A>) {
+    /// Answers an OFFER with the verdicts known by now.
+    pub(super) fn answer_offer(&mut self, task: &TakeOffer<A>, out: &mut Outbox<A>) {
         let verdicts = task.verdicts();
         self.tally(&verdicts);
         let closer = self.closer(task.target(), &task.from);
@@ -341,24 +386,21 @@ impl<A: Address> Kademlia<A> {
             Pending::Query(query) => {
                 if let Some(asking) = self.queries.get_mut(query) {
                     asking.on_store(reply);
-                    self.pump(now, query, out);
+                    self.advance(now, query, out);
                 }
             }
             Pending::Get { from, reply_to, ask } => {
-                if matches!(&reply, StoreReply::Found { found, .. } if found.is_empty()) {
-                    self.missed(now, &from, &ask, out);
-                }
                 let response = self.values(&from, &ask, reply);
                 out.push(Output::Response { reply_to, response });
             }
-            Pending::Card {
+            Pending::PeerRecord {
                 from,
                 reply_to,
                 target,
             } => {
                 let response = Response::Nodes {
                     closer: self.closer(target, &from),
-                    card: told_card(target, reply),
+                    peer_record: told_peer_record(target, reply),
                 };
                 out.push(Output::Response { reply_to, response });
             }
@@ -401,7 +443,7 @@ impl<A: Address> Kademlia<A> {
                 out.push(Output::Response { reply_to, response });
             }
             Pending::Note => {
-                // What could not be noted is still due, and the next scan is soon enough for it.
+                // Records that could not be noted are still due, and wait for the next scan.
                 self.maintenance.more_due &= reply.has_stored();
                 self.scan_due(now, out);
             }
@@ -415,11 +457,11 @@ impl<A: Address> Kademlia<A> {
             return self.reject(Rejection::Busy);
         };
         found.truncate(MAX_RECORDS);
-        self.stats.records_told += found
+        self.stats.records_sent += found
             .iter()
             .filter(|found| matches!(found, Found::Record(_)))
             .count() as u64;
-        // An immutable value proves itself: who has it needs nobody nearer. Everything else is asked of several
+        // An immutable value proves itself, so the peer needs no nearer nodes. Other records are read from several
         // holders.
         let proven = ask.kind == Kind::Immutable && matches!(found.first(), Some(Found::Record(_)));
         let closer = if proven {
@@ -451,12 +493,12 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// The nearest contacts, without the one who asks: k and a quarter more, because everybody tells of the same dead
-    /// in the place of those at the edge of the region, until somebody has noticed. Those come first that are reached
-    /// fastest from here, which is a hint for whoever is not far away.
+    /// The nearest contacts to name in a response, without the caller: k and a quarter more, because after many
+    /// failures all peers name the same dead contacts. The fastest from here come first, which is a hint for callers
+    /// nearby.
     ///
-    /// A node that looks up its own id learns of another one that has its key: the contact with this id, if that is at
-    /// another address.
+    /// A node that looks up its own id learns of another node with its key: the contact with this id at another
+    /// address.
     fn closer(&mut self, target: Key, asker: &Contact<A>) -> Vec<Contact<A>> {
         let told = (self.config.k + self.config.k / 4).min(MAX_CLOSER);
         let mut closer = Vec::with_capacity(told);
@@ -467,7 +509,7 @@ impl<A: Address> Kademlia<A> {
         let near = self.table.closest(target, told + SPARE, &mut self.scratch);
         let mut near = near.filter(alive).take(told);
         let mut near: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| near.next());
-        // Stable: those whose round trip is not known stay nearest first.
+        // Stable: contacts without a round trip stay in the order of distance.
         near.sort_by_key(|entry| {
             entry
                 .as_ref()
@@ -478,14 +520,14 @@ impl<A: Address> Kademlia<A> {
         closer
     }
 
-    fn reject(&mut self, reason: Rejection) -> Response<A> {
+    pub(super) fn reject(&mut self, reason: Rejection) -> Response<A> {
         self.stats.rejected += 1;
         Response::Rejected(reason)
     }
 }
 
-/// The card of a node, as the store had it. What is too large is no card of ours, and whoever wants it asks FIND_VALUE.
-fn told_card(target: Key, reply: StoreReply) -> Option<Record> {
+/// The peer record of a node from the store. One that is too large has to be read with FIND_VALUE.
+fn told_peer_record(target: Key, reply: StoreReply) -> Option<Record> {
     let StoreReply::Found { found, .. } = reply else {
         return None;
     };
@@ -493,10 +535,12 @@ fn told_card(target: Key, reply: StoreReply) -> Option<Record> {
         Found::Record(record) => Some(record),
         Found::Digest { .. } => None,
     });
-    found.filter(|card| card.key() == target && card.as_bytes().len() <= MAX_CARD_BYTES)
+    found.filter(|peer_record| {
+        peer_record.key() == target && peer_record.as_bytes().len() <= MAX_PEER_RECORD_BYTES
+    })
 }
 
-/// Whether these are few enough parts of the key space, in ascending order, and none is a part of another.
+/// Whether the parts of a COMPARE are few enough, in ascending order, and disjoint.
 fn is_in_order(parts: &[(Segment, Fingerprint)]) -> bool {
     let follows = |pair: &[(Segment, Fingerprint)]| match pair {
         [(before, _), (after, _)] => {

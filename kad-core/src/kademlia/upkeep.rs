@@ -1,17 +1,20 @@
-//! What the node does unasked: refresh, asking the silent, replication, expiry.
+//! Upkeep: refreshing buckets, PINGing idle contacts, republishing and removing records.
 
 use alloc::vec::Vec;
 
 use super::{Kademlia, Pending};
-use crate::silence::ROUND;
+use crate::ping_schedule::ROUND;
 use crate::table::Entry;
-use crate::timers::Owner;
-use crate::{Address, Due, Instant, MAX_RECORDS, NodeId, Now, Outbox, Prefix, StoreOp, StoreReply};
+use crate::timers::Timer;
+use crate::{
+    Address, Due, Instant, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, NodeId, Now, Outbox, Prefix, StoreOp,
+    StoreReply,
+};
 
-/// Expired records removed in one go; when that many were found, the next go follows at once.
+/// Expired records removed at once; if there are more, the next batch follows at once.
 const EXPIRE_BATCH: usize = 256;
 
-/// Records looked for at once whose time has come.
+/// Due records read at once.
 const DUE_BATCH: usize = MAX_RECORDS;
 
 impl<A: Address> Kademlia<A> {
@@ -21,7 +24,7 @@ impl<A: Address> Kademlia<A> {
             self.maintenance.plan_expire(&self.config, &mut self.rng, at);
             self.fail_lost_operations(now, out);
             self.expire(now, out);
-            // Not with every PONG: of the first few that a node hears, most may lie.
+            // Not with every PONG: most of the first few may be wrong.
             self.check_clock(now, out);
         }
         if self.maintenance.next_scan() <= at {
@@ -39,7 +42,7 @@ impl<A: Address> Kademlia<A> {
             self.maintenance
                 .plan_refresh(&self.config, &mut self.rng, at, edge, has_room);
             if self.samples.want_another(at, self.config.refresh) {
-                // The far half always counts. In a busy node nothing is due: others want points of all buckets.
+                // Lookups of the far half always count. In a busy node no bucket is due for a refresh.
                 self.maintenance.want(0);
             }
             self.ask_again(now, ROUND, out);
@@ -48,10 +51,10 @@ impl<A: Address> Kademlia<A> {
         if self.maintenance.silence.next() <= at {
             self.ask_the_silent(now, out);
         }
-        self.timers.set(Owner::Maintenance, self.maintenance.next());
+        self.timers.set(Timer::Maintenance, self.maintenance.next());
     }
 
-    /// Removes what has ended by the own clock and by those of the contacts, once these can be relied on.
+    /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
     fn expire(&mut self, now: Now, out: &mut Outbox<A>) {
         let Some(now) = self.clocks.earliest(now, self.table.len()) else {
             return;
@@ -66,17 +69,14 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Asks for records that are due, if there is anybody to hand them to and room to do it.
+    /// Asks the store for due records, if there are contacts and fewer replications than allowed.
     pub(super) fn scan_due(&mut self, now: Now, out: &mut Outbox<A>) {
-        let room = self
-            .config
-            .max_replications
-            .saturating_sub(self.maintenance.replicating);
+        let room = MAX_REPUBLISHED_REGIONS.saturating_sub(self.maintenance.replicating);
         if room == 0 || self.maintenance.scanning || !self.maintenance.more_due || self.table.is_empty() {
             return;
         }
         self.maintenance.scanning = true;
-        // Those under way are still due until their store query notes otherwise.
+        // Records that are being published are still due until the store has noted their next time.
         let limit = DUE_BATCH.max(room + self.maintenance.replicating);
         let op = StoreOp::Due(Due {
             within: Prefix::ALL,
@@ -95,27 +95,23 @@ impl<A: Address> Kademlia<A> {
             StoreReply::Due(due) => due,
             _ => Vec::new(),
         };
-        let limit = self.config.max_replications;
-        self.maintenance.more_due = due.len() >= limit;
+        self.maintenance.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
         let (own, others): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| due.own);
         for due in own {
-            self.sweep(now, due.record, out);
+            self.republish(now, due.record, out);
         }
-        self.look_after(now, others.into_iter().map(|due| due.record).collect(), out);
+        self.check_stray_records(now, others.into_iter().map(|due| due.record).collect(), out);
     }
 
-    /// PINGs contacts that would be silent for a refresh interval otherwise: lookups meet most of the dead, and this
-    /// the rest.
+    /// PINGs contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
+    /// the others.
     fn ask_the_silent(&mut self, now: Now, out: &mut Outbox<A>) {
-        let is_probed = |id: NodeId| {
-            self.table
-                .get(id)
-                .is_some_and(|entry| self.is_probed(entry.contact))
-        };
-        let probed: Vec<NodeId> = self.probing.iter().copied().filter(|&id| is_probed(id)).collect();
+        let probes = self.requests.iter().filter(|(_, request)| request.is_probe());
+        let probes = probes.filter(|(_, probe)| self.has_proven(&probe.contact));
+        let probed: Vec<NodeId> = probes.map(|(_, probe)| probe.contact.id).collect();
         let silence = &mut self.maintenance.silence;
         let since = silence.unasked();
-        // Whoever is being probed is asked already, and is gone or fresh in a moment.
+        // A contact that is being probed answers or leaves the table soon.
         let unasked = |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
         let unasked = || self.table.contacts().filter(unasked);
         let mut heard: Vec<_> = unasked().map(|entry| entry.last_seen).collect();
@@ -124,7 +120,7 @@ impl<A: Address> Kademlia<A> {
         let Some(&last) = heard[..count].last() else {
             return;
         };
-        // Of those that were heard of at the same moment as the last, some may have to wait.
+        // Some contacts with the same last response may have to wait.
         let older = unasked().filter(|entry| entry.last_seen < last);
         let others = unasked().filter(|entry| entry.last_seen == last);
         let silent = older.chain(others).take(count);
@@ -134,8 +130,8 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// PINGs some of those once more that were asked and have neither answered nor failed, those that were silent for
-    /// longest first: this node could not send, or they refused.
+    /// PINGs some contacts again that have neither answered nor failed, those that were idle for longest first: this
+    /// node could not send, or they refused.
     pub(super) fn ask_again(&mut self, now: Now, count: usize, out: &mut Outbox<A>) {
         let long_ago = self.long_ago(now);
         let silent = |entry: &Entry<'_, A>| entry.last_seen < long_ago && !self.is_probed(entry.contact);
@@ -148,7 +144,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// A refresh interval ago: who was last heard of before may be gone.
+    /// A refresh interval ago. Contacts that last answered before may be dead.
     pub(super) fn long_ago(&self, now: Now) -> Instant {
         Instant::ZERO + now.monotonic.since(Instant::ZERO + self.config.refresh)
     }

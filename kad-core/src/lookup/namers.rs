@@ -4,8 +4,8 @@ use core::num::NonZeroU64;
 
 use crate::Address;
 
-/// The address groups ([`narrow`](crate::AddressGroups::narrow)) of the first three peers that named an address. Empty if
-/// this node knows the address itself, or was told of it by a peer whose own address has no groups.
+/// The address groups ([`narrow`](crate::AddressGroups::narrow)) of the first three peers that named an address. Empty
+/// if the address comes from the routing table, or from a peer whose own address has no groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Namers([Option<NonZeroU64>; 3]);
 
@@ -16,7 +16,7 @@ impl Namers {
         Self([group, None, None])
     }
 
-    /// Others name the same address.
+    /// Other peers name the same address.
     pub(super) fn add(&mut self, others: Self) {
         if self.is_empty() || others.is_empty() {
             *self = Self::default();

@@ -6,29 +6,29 @@ use core::ops::{Index, IndexMut};
 use super::Namers;
 use crate::{Address, Contact, Distance, Key, NodeId};
 
-/// Addresses tried for one id: peers may lie about an address or know an old one, and three tellers rarely all do. More
-/// would let liars aim a lookup at as many addresses as they can make up.
+/// Addresses tried for one id: peers may name a wrong or an old address, and three of them rarely all do. More would
+/// let malicious peers direct a lookup at as many addresses as they can make up.
 pub(super) const MAX_ADDRESSES: usize = 3;
 
-/// What became of a candidate.
+/// The state of a candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     New,
-    /// To be asked when another question has come to its end.
+    /// To be asked when another request has ended.
     Deferred,
     Waiting,
-    /// Waiting for longer than most answers take; holds no place among the questions in flight.
-    Slow,
-    /// Given up, but an answer still counts.
-    Overdue,
+    /// Waiting for longer than most responses take; does not count as a request in flight.
+    Late,
+    /// The lookup continues without the response, which still counts if it comes.
+    Abandoned,
     Answered,
     Failed,
 }
 
 impl State {
-    /// Whether the walk goes on as if there were no such node.
+    /// Whether the lookup continues as if the node did not exist.
     pub(super) const fn is_out(self) -> bool {
-        matches!(self, Self::Overdue | Self::Failed)
+        matches!(self, Self::Abandoned | Self::Failed)
     }
 }
 
@@ -36,19 +36,19 @@ impl State {
 pub(super) struct Candidate<A> {
     /// From the target; the id is `target XOR distance`.
     distance: Distance,
-    /// In the order in which they were told; those given up stay, so that nobody can have them tried again.
+    /// In the order in which peers named them. Failed ones stay, so that they are not tried again.
     addresses: [Option<(A, Namers)>; MAX_ADDRESSES],
     /// Which of them is in use.
     in_use: u8,
     pub(super) path: u8,
     pub(super) state: State,
-    pub(super) told: Told,
+    pub(super) hint: Hint,
 }
 
-/// What is known of a candidate from whoever told of it.
+/// What is known about a candidate from the peer that named it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Told {
-    /// Its round trip in microseconds, measured or guessed.
+pub(super) struct Hint {
+    /// Its round trip in microseconds, measured or estimated.
     pub(super) cost: u32,
     /// Hops that lead to it.
     pub(super) depth: u8,
@@ -60,25 +60,27 @@ impl<A: PartialEq> Candidate<A> {
     }
 
     pub(super) const fn cost(&self) -> u32 {
-        self.told.cost
+        self.hint.cost
     }
 
     pub(super) const fn depth(&self) -> u8 {
-        self.told.depth
+        self.hint.depth
     }
 
-    /// Gives up the address in use; says whether another one is left.
+    /// Moves on to the next address; returns whether there is one.
     pub(super) fn drop_address(&mut self) -> bool {
         self.in_use += 1;
         self.address().is_some()
     }
 
-    /// Hearsay goes behind what is known, and where there is no room it is forgotten.
+    /// Adds an address behind the known ones, if there is room. Each address group of peers may add one.
     fn add_address(&mut self, address: A, namers: Namers) {
+        let mut known = self.addresses.iter().flatten();
+        let has_named = known.any(|(_, others)| namers.each().flatten().any(|namer| others.includes(namer)));
         let mut held = self.addresses.iter_mut().flatten();
         if let Some((_, others)) = held.find(|(held, _)| *held == address) {
             others.add(namers);
-        } else if let Some(free) = self.addresses.iter_mut().find(|held| held.is_none()) {
+        } else if !has_named && let Some(free) = self.addresses.iter_mut().find(|held| held.is_none()) {
             *free = Some((address, namers));
         }
     }
@@ -147,7 +149,7 @@ impl<A: Address> Shortlist<A> {
         }
     }
 
-    /// Those that were deferred may be asked.
+    /// Deferred candidates may be asked.
     pub(super) fn resume(&mut self) {
         for candidate in &mut self.candidates {
             if candidate.state == State::Deferred {
@@ -165,8 +167,8 @@ impl<A: Address> Shortlist<A> {
         on_path.next().map(|candidate| candidate.distance)
     }
 
-    /// Forgets all that were not asked, but the nearest so many. Who was asked at one address stays, or one could have
-    /// it asked there again.
+    /// Drops the candidates that were not asked, except for the nearest `keep`. One that was asked at one address
+    /// stays, or a peer could have it asked there again.
     pub(super) fn trim(&mut self, keep: usize) {
         let mut place = 0;
         self.candidates.retain(|candidate| {
@@ -175,9 +177,8 @@ impl<A: Address> Shortlist<A> {
         });
     }
 
-    /// Adds a contact, or an address of a contact that is known. A full list forgets the farthest that was not asked at
-    /// any address.
-    pub(super) fn insert(&mut self, contact: Contact<A>, namers: Namers, path: u8, told: Told) {
+    /// Adds a contact, or an address of a known one. A full list drops the farthest that was not asked at any address.
+    pub(super) fn insert(&mut self, contact: Contact<A>, namers: Namers, path: u8, hint: Hint) {
         if contact.id == self.local {
             return;
         }
@@ -188,9 +189,15 @@ impl<A: Address> Shortlist<A> {
         {
             Ok(known) => {
                 let candidate = &mut self.candidates[known];
-                if candidate.state != State::Answered && candidate.state != State::Failed {
+                if candidate.state == State::Failed && candidate.address().is_none() {
+                    // All known addresses have failed, perhaps for lack of a route in their family.
                     candidate.add_address(contact.address, namers);
-                    candidate.told.cost = candidate.told.cost.min(told.cost);
+                    if candidate.address().is_some() {
+                        candidate.state = State::New;
+                    }
+                } else if candidate.state != State::Answered && candidate.state != State::Failed {
+                    candidate.add_address(contact.address, namers);
+                    candidate.hint.cost = candidate.hint.cost.min(hint.cost);
                 }
             }
             Err(place) => {
@@ -212,7 +219,7 @@ impl<A: Address> Shortlist<A> {
                     in_use: 0,
                     path,
                     state: State::New,
-                    told,
+                    hint,
                 };
                 self.candidates.insert(place, candidate);
             }

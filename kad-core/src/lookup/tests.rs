@@ -1,4 +1,4 @@
-//! One test for each rule of the walk, and walks through networks that know everything or lie.
+//! One test for each rule of the lookup, and lookups in networks with complete tables or malicious nodes.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -43,13 +43,25 @@ fn answer(lookup: &mut Lookup<u32>, from: u64, closer: core::ops::Range<u64>) {
 }
 
 #[test]
+fn a_failed_peer_is_asked_again_at_a_new_address_only() {
+    let mut lookup = lookup(4, 1, nodes(1..4));
+    assert_eq!(asked(&mut lookup), [1, 2, 3]);
+    lookup.on_failure(node(1).id);
+    answer(&mut lookup, 2, 1..2);
+    assert_eq!(lookup.next(), Step::Wait);
+    let moved = Contact::new(node(1).id, 1000);
+    lookup.on_response(&node(3), [moved].into_iter());
+    assert_eq!(lookup.next(), Step::Ask(moved));
+}
+
+#[test]
 fn no_id_is_asked_at_more_than_three_addresses() {
     let mut lookup = lookup(4, 1, nodes(1..2).chain(nodes(50..70)));
     let mut tries = 0;
     for liar in 50..70 {
         let mut waiting = asked(&mut lookup);
         tries += waiting.iter().filter(|&&id| id == 1).count();
-        // Everybody tells another address of node 1; nobody answers there.
+        // Each peer returns a different address for node 1, and none of the addresses answers.
         let lies = (0..32).map(|lie| Contact::new(node(1).id, 1000 + 100 * liar as u32 + lie));
         if waiting.contains(&liar) {
             lookup.on_response(&node(liar), lies);
@@ -118,7 +130,7 @@ fn a_slow_question_is_hedged_and_its_answer_still_counts() {
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_slow(node(2).id);
     lookup.on_slow(node(2).id);
-    // Its place among those in flight is free, and should it be dead somebody will have to answer for it.
+    // The slow peer frees its in-flight slot, and another peer is asked in case it is dead.
     assert_eq!(asked(&mut lookup), [4]);
     lookup.on_failure(node(1).id);
     assert_eq!(asked(&mut lookup), [5]);
@@ -130,7 +142,7 @@ fn a_slow_question_is_hedged_and_its_answer_still_counts() {
 }
 
 #[test]
-fn whoever_is_slow_counts_among_the_nearest_but_not_among_those_in_time() {
+fn a_slow_peer_counts_among_the_nearest_but_not_among_those_in_time() {
     let mut lookup = lookup(3, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_slow(node(2).id);
@@ -252,15 +264,16 @@ fn far(n: u64) -> Contact<u32> {
     Contact::new(NodeId::from_limbs([n << 32, 0, 0, n]), n as u32)
 }
 
-/// A walk to 4 nodes that are likely within 64, from ten contacts at 1000 to 1009.
+/// A lookup of 4 nodes that are likely within 64, from ten contacts at 1000 to 1009.
 fn doubting(max_paths: usize) -> Lookup<u32> {
     let mut config = LookupConfig::new(4, 3, 1);
     config.max_paths = max_paths;
     config.radius = Distance::from_limbs([64 << 32, 0, 0, 0]);
+    config.reach = config.radius;
     Lookup::new(LOCAL, TARGET, config, (1000..1010).map(far).map(Seed::from))
 }
 
-/// Walks to the end, where liars know only four of their own; says who was asked.
+/// Runs the lookup to its end, with malicious nodes that name only four of their own. Returns the peers asked.
 fn walk_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Vec<u64> {
     let mut all = Vec::new();
     loop {
@@ -282,7 +295,7 @@ fn walk_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> V
 }
 
 #[test]
-fn a_walk_that_ends_too_thin_gets_paths_until_one_leads_out() {
+fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
     // Liars all, but one that only the third of the further paths asks.
     let honest = |id: u64| id == 1005 || id < 100;
     let mut captured = doubting(1);
@@ -300,10 +313,10 @@ fn a_walk_that_ends_too_thin_gets_paths_until_one_leads_out() {
 }
 
 #[test]
-fn a_walk_that_ends_as_it_should_gets_no_other_path() {
+fn a_lookup_with_plausible_results_opens_no_further_path() {
     let mut lookup = doubting(MAX_PATHS);
     let all = walk_among_liars(&mut lookup, |_| true);
-    assert_eq!(lookup.flights.len(), 1);
+    assert_eq!(lookup.paths.len(), 1);
     assert_eq!(all.len(), 7, "three seeds and the four nearest: {all:?}");
 }
 
@@ -312,17 +325,17 @@ fn as_many_paths_must_agree_as_the_end_is_too_thin() {
     // The four nearest reach to 206 where 64 were expected: 3.2 times as far.
     let mut lookup = doubting(MAX_PATHS);
     walk_among_liars(&mut lookup, |_| false);
-    assert_eq!(lookup.flights.len(), 1 + 4);
+    assert_eq!(lookup.paths.len(), 1 + 4);
     let mut bounded = doubting(3);
     walk_among_liars(&mut bounded, |_| false);
-    assert_eq!(bounded.flights.len(), 3);
+    assert_eq!(bounded.paths.len(), 3);
 }
 
 #[test]
 fn the_dead_explain_a_thin_end_only_up_to_a_half() {
     let mut lookup = doubting(MAX_PATHS);
     for id in asked(&mut lookup) {
-        // The liars tell of ids that nobody has as well.
+        // The malicious nodes also return ids that do not exist.
         let told = (50..80).chain([200, 202, 204, 206]).map(far);
         lookup.on_response(&far(id), told);
     }
@@ -339,11 +352,11 @@ fn the_dead_explain_a_thin_end_only_up_to_a_half() {
         }
     }
     // 206 of 64 and a half: more than twice.
-    assert_eq!(lookup.flights.len(), 1 + 3);
+    assert_eq!(lookup.paths.len(), 1 + 3);
 }
 
 #[test]
-fn whoever_is_excluded_is_no_result() {
+fn an_excluded_peer_is_not_a_result() {
     let mut lookup = lookup(2, 1, nodes(1..4));
     for id in asked(&mut lookup) {
         answer(&mut lookup, id, 0..0);
@@ -356,7 +369,7 @@ fn whoever_is_excluded_is_no_result() {
 }
 
 #[test]
-fn answers_that_nobody_asked_for_change_nothing() {
+fn unsolicited_responses_change_nothing() {
     let mut lookup = lookup(2, 1, nodes(1..4));
     answer(&mut lookup, 3, 0..50);
     lookup.on_failure(node(2).id);
@@ -365,7 +378,7 @@ fn answers_that_nobody_asked_for_change_nothing() {
     assert_eq!(asked(&mut lookup), [1, 2]);
 }
 
-/// A network in which everybody knows everybody, as one walk sees it.
+/// A network in which all nodes know each other, as seen by one lookup.
 #[derive(Debug, Clone)]
 struct World {
     ids: Vec<NodeId>,
@@ -442,16 +455,17 @@ impl World {
         lies
     }
 
-    /// Walks to the end, answers in any order; the most questions there may be is a matter of the shortlist only.
+    /// Runs the lookup to its end, answering in any order. The bound on requests depends only on the shortlist.
     fn walk(&self) -> Result<Vec<NodeId>, TestCaseError> {
         let mut config = LookupConfig::new(self.k, 3, self.paths);
         // In most worlds the end is in doubt, in some far too thin.
         config.max_paths = MAX_PATHS;
         config.radius = Distance::from_limbs([u64::from(self.rolls[0]) << 47, 0, 0, 0]);
+        config.reach = config.radius;
         let contact = |id: &NodeId| Contact::new(*id, 1);
         let seeds = self.ids.iter().rev().take(self.seeds).map(contact);
         let mut lookup = Lookup::new(LOCAL, self.target, config, seeds.map(Seed::from));
-        // Each path may bring the whole list anew, but for those that were asked.
+        // Each path may refill the whole shortlist, except for the peers already asked.
         let bound = MAX_ADDRESSES * SHORTLIST_FLOOR.max(SHORTLIST_PER_RESULT * self.k);
         let (mut in_flight, mut questions, mut asked) = (Vec::new(), 0, BTreeSet::new());
         let alive = self.alive();

@@ -1,102 +1,170 @@
-//! Looking up a node: a walk to its id, and the card that it left with those nearest to it.
+//! Looking up a node: the contacts nearest to its id, and its peer record, which they store.
 
 use core::cmp::Ordering;
 
-use super::{Misfit, Todo};
-use crate::lookup::Lookup;
+use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::{Address, Found, Key, Kind, StoreReply, Want};
+use crate::{Address, Contact, Duration, Found, Key, Kind, Outcome, Request, Response, StoreReply, Want};
 
-/// What a lookup of contacts brings besides these.
+/// A lookup of contacts, and of the peer record of the target if that is wanted.
 #[derive(Debug)]
 pub(crate) struct FindNode {
-    /// Whether the card of the target is wanted.
-    wants_card: bool,
-    own: OwnStore,
-    card: Option<Record>,
+    peer_record: Option<PeerRecordSearch>,
+    /// Whether to wait for late responses of the nearest peers until they count as down.
+    is_exact: bool,
 }
 
-/// The own store may hold the card too, and is asked like everybody else.
+/// The search for a peer record.
+#[derive(Debug)]
+struct PeerRecordSearch {
+    target: Key,
+    own_store: OwnStore,
+    /// The newest version found.
+    peer_record: Option<Record>,
+}
+
+/// This node's store may hold the peer record too.
 #[derive(Debug, PartialEq, Eq)]
 enum OwnStore {
     Unasked,
     Asked,
-    Told,
+    Answered,
 }
 
 impl FindNode {
-    /// Contacts alone.
-    pub(crate) const fn contacts() -> Self {
+    /// Contacts for the routing table.
+    pub(crate) const fn for_upkeep() -> Self {
         Self {
-            wants_card: false,
-            own: OwnStore::Told,
-            card: None,
+            peer_record: None,
+            is_exact: false,
         }
     }
 
-    /// The card of the target as well.
-    pub(crate) const fn with_card() -> Self {
+    /// The k nearest contacts, one of which may only be busy.
+    pub(crate) const fn exact() -> Self {
         Self {
-            wants_card: true,
-            own: OwnStore::Unasked,
-            card: None,
+            peer_record: None,
+            is_exact: true,
         }
     }
 
-    pub(super) const fn wants_card(&self) -> bool {
-        self.wants_card
-    }
-
-    /// The question for the own store, once; nobody waits for the answer before others are asked.
-    pub(super) fn ask_own_store<A>(&mut self, target: Key) -> Option<Todo<A>> {
-        if self.own != OwnStore::Unasked {
-            return None;
+    /// The peer record of the target as well.
+    pub(crate) const fn with_peer_record(target: Key) -> Self {
+        Self {
+            peer_record: Some(PeerRecordSearch {
+                target,
+                own_store: OwnStore::Unasked,
+                peer_record: None,
+            }),
+            is_exact: false,
         }
-        self.own = OwnStore::Asked;
-        Some(Todo::Get(card_of(target)))
     }
+}
 
-    pub(super) fn waits_for_own_store(&self) -> bool {
-        self.own == OwnStore::Asked
-    }
-
-    /// Whether it is known where the target is: it has answered, or somebody has its card. Never for contacts alone.
-    pub(super) fn has_found<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        let has_answered = || lookup.has_answered(lookup.target().to_node_id());
-        self.wants_card && !self.waits_for_own_store() && (self.card.is_some() || has_answered())
-    }
-
-    /// Somebody has the card. Of several versions the newest stays.
-    pub(super) fn on_card(&mut self, target: Key, card: Record) -> Result<(), Misfit> {
-        if !self.wants_card || card.key() != target || card.kind() != Kind::Mutable {
-            return Err(Misfit);
+impl PeerRecordSearch {
+    /// Adds a version of the peer record. The newest one is kept.
+    fn add(&mut self, peer_record: Record) -> Result<(), InvalidResponse> {
+        if peer_record.key() != self.target || peer_record.kind() != Kind::Mutable {
+            return Err(InvalidResponse);
         }
-        let known = self.card.as_ref();
-        if known.is_none_or(|known| precedence(card.as_raw(), known.as_raw()) == Ordering::Greater) {
-            self.card = Some(card);
+        let known = self.peer_record.as_ref();
+        if known.is_none_or(|known| precedence(peer_record.as_raw(), known.as_raw()) == Ordering::Greater) {
+            self.peer_record = Some(peer_record);
         }
         Ok(())
     }
 
-    pub(super) fn on_store(&mut self, target: Key, reply: StoreReply) {
-        self.own = OwnStore::Told;
+    /// Whether it is known where the target is: it has answered, or its peer record was found.
+    fn has_found<A: Address>(&self, lookup: &Lookup<A>) -> bool {
+        self.own_store == OwnStore::Answered
+            && (self.peer_record.is_some() || lookup.has_answered(self.target.to_node_id()))
+    }
+}
+
+impl<A: Address> QueryTask<A> for FindNode {
+    fn next(&mut self, lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
+        let Some(lookup) = lookup else {
+            return QueryAction::Finish;
+        };
+        if let Some(search) = &mut self.peer_record
+            && search.own_store == OwnStore::Unasked
+        {
+            search.own_store = OwnStore::Asked;
+            return QueryAction::Get(peer_record_of(search.target));
+        }
+        let search = self.peer_record.as_ref();
+        match lookup.next() {
+            Step::Ask(contact) => {
+                let (target, peer_record) = (lookup.target(), search.is_some());
+                QueryAction::Ask(contact, Request::FindNode { target, peer_record })
+            }
+            // The search does not wait for peers that may be dead.
+            Step::Wait
+                if lookup.waits_for_slow_peers_only()
+                    && search.is_some_and(|search| search.has_found(lookup)) =>
+            {
+                QueryAction::Finish
+            }
+            Step::Wait => QueryAction::Wait,
+            Step::Done if search.is_some_and(|search| search.own_store == OwnStore::Asked) => {
+                QueryAction::Wait
+            }
+            Step::Done if self.is_exact && lookup.is_answer_overdue() => QueryAction::Wait,
+            Step::Done => QueryAction::Finish,
+        }
+    }
+
+    fn on_response(
+        &mut self,
+        _: &Contact<A>,
+        response: Response<A>,
+        _: Duration,
+    ) -> Result<Learned<A>, InvalidResponse> {
+        let Response::Nodes { closer, peer_record } = response else {
+            return Err(InvalidResponse);
+        };
+        if let Some(peer_record) = peer_record {
+            self.peer_record
+                .as_mut()
+                .ok_or(InvalidResponse)?
+                .add(peer_record)?;
+        }
+        Ok(closer.into())
+    }
+
+    fn on_store(&mut self, reply: StoreReply) {
+        let Some(search) = &mut self.peer_record else {
+            return;
+        };
+        search.own_store = OwnStore::Answered;
         if let StoreReply::Found { found, .. } = reply {
             for found in found {
-                if let Found::Record(card) = found {
-                    // A misfit of the own store would be a bug of the driver, and is a miss.
-                    let _ = self.on_card(target, card);
+                if let Found::Record(peer_record) = found {
+                    // A record that does not fit would be a bug of the driver, and is ignored.
+                    let _ = search.add(peer_record);
                 }
             }
         }
     }
 
-    pub(super) const fn card(&self) -> Option<&Record> {
-        self.card.as_ref()
+    fn outcome(&self, lookup: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+        let closest: alloc::vec::Vec<_> = lookup?.results().collect();
+        match &self.peer_record {
+            Some(PeerRecordSearch { peer_record, .. }) if !closest.is_empty() || peer_record.is_some() => {
+                Some(Outcome::Located {
+                    closest,
+                    peer_record: peer_record.clone(),
+                })
+            }
+            None if !closest.is_empty() => Some(Outcome::Closest(closest)),
+            _ => None,
+        }
     }
 }
 
-/// The question to a store for the card of a node.
-pub(crate) const fn card_of(target: Key) -> crate::FindValue {
+/// The question to a store for the peer record of a node.
+pub(crate) const fn peer_record_of(target: Key) -> crate::FindValue {
     crate::FindValue {
         key: target,
         kind: Kind::Mutable,
@@ -108,17 +176,19 @@ pub(crate) const fn card_of(target: Key) -> crate::FindValue {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec::Vec;
+
     use super::*;
-    use crate::{Announcement, Duration, Keypair, MutableVersion, NetworkId, Parameters, Rules, UnixTime};
+    use crate::{Announcement, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules, UnixTime};
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
     fn rules() -> Rules {
         let parameters = Parameters::default();
-        Rules::new(NetworkId::new("cards", &parameters), &parameters)
+        Rules::new(NetworkId::new("peer_records", &parameters), &parameters)
     }
 
-    fn card(owner: &Keypair, salt: &[u8], seq: u64) -> Record {
+    fn peer_record(owner: &Keypair, salt: &[u8], seq: u64) -> Record {
         let version = MutableVersion {
             salt,
             seq,
@@ -130,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_the_card_of_the_target_is_a_misfit() {
+    fn a_peer_record_of_another_node_is_an_invalid_response() {
         let (owner, other) = (Keypair::from_secret(&[1; 32]), Keypair::from_secret(&[2; 32]));
         let target = owner.node_id().to_key();
         let announcement = Announcement {
@@ -140,14 +210,32 @@ mod tests {
             payload: Some(b"here"),
         };
         let provider = Record::provider(&other, &announcement, &rules(), NOW).unwrap();
-        let mut task = FindNode::with_card();
-        for wrong in [card(&other, b"", 9), card(&owner, b"salt", 9), provider] {
-            assert_eq!(task.on_card(target, wrong), Err(Misfit));
+        let peer = Contact::new(NodeId::default(), 0u32);
+        let answer = |task: &mut FindNode, peer_record| {
+            let peer_record = Some(peer_record);
+            let response = Response::Nodes {
+                closer: Vec::new(),
+                peer_record,
+            };
+            task.on_response(&peer, response, Duration::ZERO).map(|_| ())
+        };
+        let mut task = FindNode::with_peer_record(target);
+        for wrong in [
+            peer_record(&other, b"", 9),
+            peer_record(&owner, b"salt", 9),
+            provider,
+        ] {
+            assert_eq!(answer(&mut task, wrong), Err(InvalidResponse));
         }
-        assert_eq!(task.card(), None);
-        let right = card(&owner, b"", 1);
-        assert_eq!(task.on_card(target, right.clone()), Ok(()));
-        assert_eq!(task.card(), Some(&right));
-        assert_eq!(FindNode::contacts().on_card(target, right), Err(Misfit));
+        let found = |task: &FindNode| {
+            task.peer_record
+                .as_ref()
+                .and_then(|search| search.peer_record.clone())
+        };
+        assert_eq!(found(&task), None);
+        let right = peer_record(&owner, b"", 1);
+        assert_eq!(answer(&mut task, right.clone()), Ok(()));
+        assert_eq!(found(&task), Some(right.clone()));
+        assert_eq!(answer(&mut FindNode::exact(), right), Err(InvalidResponse));
     }
 }

@@ -1,45 +1,48 @@
-//! Reading: FIND_VALUE on the way to a key, until there is enough.
+//! Reading: FIND_VALUE at the nodes on the way to a key, until there are enough results.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::{Misfit, Region, Todo};
+use super::{InvalidResponse, Learned, QueryAction, QueryTask, Region};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::{
-    Address, Contact, FindValue, Found, Holder, Key, Kind, MAX_RECORDS, NodeId, Outcome, Read, Request,
-    StoreReply, Want,
+    Address, Contact, Duration, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Outcome, Read, Request,
+    Response, Source, StoreReply, Want,
 };
 
 /// The most holders that a read remembers; a census of the k nearest and of those that were asked on the way fits.
 const MAX_HOLDERS: usize = 128;
 
-/// The most further pages of providers that one holder is asked for. Each holder has this limit for itself, so that one
-/// whose pages never end does not use up those of the others.
+/// The most further pages of providers that one holder is asked for.
 const MAX_PAGES: usize = 16;
 
-/// Nodes of a crowded key's region that are asked for a record at once: the first is likely to have it.
+/// Nodes of a region that are asked for a record at once if the key is attacked: the first is likely to have it.
 const ASKED_AT_ONCE: usize = 3;
 
-/// The most providers that a read gathers.
+/// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may come on top.
 const MAX_GATHERED: usize = MAX_PAGES * MAX_RECORDS;
+
+/// Address groups of holders that contribute to a list of providers, so that a single holder cannot choose all of it.
+const PROVIDER_SOURCES: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct FindValueTask<A> {
     ask: FindValue,
     read: Read,
-    /// The own id, if this node stores for others: only then its own copy counts for a quorum.
+    /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
     me: Option<NodeId>,
     local: Local,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
     /// Holders that have more providers, and the next page of each.
     pages: Vec<(Contact<A>, Page)>,
-    /// Holders that have yet to answer with a further page.
+    /// Holders that were asked for a further page.
     reading: Vec<(NodeId, Page)>,
     region: Region,
-    /// Who was asked since the nearest were found to be a crowd, they included: at most k for the key and for each
-    /// part.
+    /// Nodes that were asked since the nearest were found to be a Sybil cluster, including the cluster: at most k for
+    /// the key and for each part of the region.
     asked: Vec<NodeId>,
 }
 
@@ -52,12 +55,12 @@ struct Page {
     number: usize,
 }
 
-/// What the own store was asked: always first, since it costs nobody anything.
+/// The state of this node's store, which is read first.
 #[derive(Debug, PartialEq, Eq)]
 enum Local {
     Unasked,
     Asked,
-    Told,
+    Answered,
 }
 
 impl<A: Address> FindValueTask<A> {
@@ -76,102 +79,56 @@ impl<A: Address> FindValueTask<A> {
         }
     }
 
-    /// The same for a node that stores for others and has this id.
+    /// The same for a node that stores records for others and has this id.
     pub(crate) fn held_by(self, me: Option<NodeId>) -> Self {
         Self { me, ..self }
     }
 
-    pub(super) const fn region(&self) -> &Region {
-        &self.region
-    }
-
-    pub(super) fn next(&mut self, lookup: &mut Lookup<A>, idle: bool) -> Todo<A> {
-        match self.local {
-            Local::Unasked => {
-                self.local = Local::Asked;
-                return Todo::Get(self.ask);
-            }
-            Local::Asked => return Todo::Wait,
-            Local::Told => {}
-        }
-        if self.has_enough(lookup) {
-            return Todo::Finish;
-        }
-        if let Some((holder, page)) = self.pages.pop() {
-            self.reading.push((holder.id, page));
-            return Todo::Ask(
-                holder,
-                Request::FindValue(FindValue {
-                    after: Some(page.after),
-                    ..self.ask
-                }),
-            );
-        }
-        match lookup.next() {
-            Step::Ask(contact) if self.region.is_wide() => Todo::Ask(
-                contact,
-                Request::FindNode {
-                    target: lookup.target(),
-                    card: false,
-                },
-            ),
-            Step::Ask(contact) => Todo::Ask(contact, Request::FindValue(self.ask)),
-            // No other peer is left to ask, so that late answers are worth waiting for.
-            Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => Todo::Wait,
-            Step::Done if self.region.is_wide() => self.ask_part(lookup, idle),
-            Step::Done if idle && self.read != Read::Census && self.region.is_crowded(lookup) => {
-                self.asked.extend(lookup.results().map(|contact| contact.id));
-                self.look_further()
-            }
-            Step::Done if idle => Todo::Finish,
-            Step::Wait | Step::Done => Todo::Wait,
-        }
-    }
-
-    /// A part of the region is known: whoever is in it is asked too, a few at a time.
-    fn ask_part(&mut self, lookup: &Lookup<A>, idle: bool) -> Todo<A> {
+    /// A part of the region is known: the nodes in it are asked too, a few at a time.
+    fn ask_part(&mut self, lookup: &Lookup<A>, idle: bool) -> QueryAction<A> {
         let wanted =
             |contact: &Contact<A>| self.region.wants(contact.id) && !self.asked.contains(&contact.id);
         match lookup.results().find(wanted) {
             Some(contact) if idle || !self.asked.len().is_multiple_of(ASKED_AT_ONCE) => {
                 self.asked.push(contact.id);
-                Todo::Ask(contact, Request::FindValue(self.ask))
+                QueryAction::Ask(contact, Request::FindValue(self.ask))
             }
             None if idle => self.look_further(),
-            Some(_) | None => Todo::Wait,
+            Some(_) | None => QueryAction::Wait,
         }
     }
 
-    fn look_further(&mut self) -> Todo<A> {
+    fn look_further(&mut self) -> QueryAction<A> {
         match self.region.next_part() {
-            Some(bucket) => Todo::LookInto { bucket },
-            None => Todo::Finish,
+            Some(bucket) => QueryAction::ProbeRegion { bucket },
+            None => QueryAction::Finish,
         }
     }
 
-    /// Whether an answer that was given up may still come: to the first question, or to that for a further page.
+    /// Whether an abandoned response may still come, to the first request or to one for a further page.
     fn is_answer_overdue(&self, lookup: &Lookup<A>) -> bool {
         lookup.is_answer_overdue() || !self.reading.is_empty()
     }
 
-    /// A peer has failed: it sends no further page.
-    pub(super) fn on_failure(&mut self, id: NodeId) {
-        self.reading.retain(|(holder, _)| *holder != id);
-    }
-
-    /// Whether an answer that is late may still change the outcome. With a quorum that was not met, what was found
-    /// will do: where a network has fewer nodes than that, each read would wait for those that have just died.
+    /// Whether a late response may change the outcome. If a quorum was not reached, the records found are enough: in a
+    /// network of fewer nodes, each read would otherwise wait for dead ones.
     fn wants_late_answers(&self) -> bool {
         match self.read {
             Read::First | Read::Quorum(_) => self.records.is_empty(),
-            Read::Gather(_) | Read::Census => true,
+            Read::Gather(_) | Read::Census => !self.has_enough_providers(),
         }
     }
 
-    fn has_enough(&self, lookup: &Lookup<A>) -> bool {
+    fn has_enough_providers(&self) -> bool {
+        // Providers that withdrew do not count.
+        let live = self.records.iter().filter(|record| !record.is_tombstone());
+        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_GATHERED)
+    }
+
+    fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
         match self.read {
             Read::First => !self.records.is_empty(),
-            // Writes reach the k nearest, so that only these can be relied on to know the newest version.
+            // Writes reach the k nearest, so only these reliably have the newest version.
             Read::Quorum(holders) => {
                 let id = |holder: &Holder<A>| {
                     holder
@@ -182,26 +139,24 @@ impl<A: Address> FindValueTask<A> {
                 let nearest = self.holders.iter().filter_map(id);
                 nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
             }
-            Read::Gather(providers) => {
-                // Those that withdrew are no answer.
-                let live = self
-                    .records
+            Read::Gather(_) => {
+                let sources = self
+                    .holders
                     .iter()
-                    .filter(|record| !record.is_tombstone())
-                    .count();
-                live >= providers || self.records.len() >= MAX_GATHERED
+                    .map(|holder| holder.contact.as_ref().map(Source::of));
+                self.has_enough_providers() && sources.collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
             }
             Read::Census => false,
         }
     }
 
-    /// What somebody holds; `None` is the own store.
+    /// Takes the records of a holder; `None` is this node's store.
     pub(super) fn on_values(
         &mut self,
         from: Option<&Contact<A>>,
         found: Vec<Found>,
         next: Option<NodeId>,
-    ) -> Result<(), Misfit> {
+    ) -> Result<(), InvalidResponse> {
         let fits = |found: &Found| match found {
             Found::Record(record) => {
                 self.ask.want == Want::Record
@@ -216,7 +171,7 @@ impl<A: Address> FindValueTask<A> {
             1
         };
         if found.len() > many || !found.iter().all(fits) {
-            return Err(Misfit);
+            return Err(InvalidResponse);
         }
         let is_empty = found.is_empty();
         let last = found.last().and_then(|found| match found {
@@ -241,7 +196,7 @@ impl<A: Address> FindValueTask<A> {
         let place = self.reading.iter().position(|(holder, _)| *holder == from.id);
         let page = place.map(|place| self.reading.swap_remove(place).1);
         let number = page.map_or(0, |page| page.number) + 1;
-        // A page without records still leads on: those that it looked at may have ended.
+        // A page may be empty because all of its records have expired.
         if let Some(next) = next
             && (is_empty || last.is_some())
             && self.leads_on(page, last, next)
@@ -253,16 +208,16 @@ impl<A: Address> FindValueTask<A> {
         Ok(())
     }
 
-    /// Whether there is more behind a page. It ends where the holder has gone round to where the first page began; and
-    /// it must lead on, or a holder could send us round for ever.
+    /// Whether another page follows. The pages of a holder end where the first one began, and each must make progress,
+    /// or they would never end.
     fn leads_on(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
         let after = page.map(|page| page.after);
         let asked = FindValue {
             after: after.or(self.ask.after),
             ..self.ask
         };
-        let is_behind_last = last.is_none_or(|last| asked.turn_of(next) >= asked.turn_of(last));
-        let turn = |provider| self.ask.turn_of(provider);
+        let is_behind_last = last.is_none_or(|last| asked.page_position(next) >= asked.page_position(last));
+        let turn = |provider| self.ask.page_position(provider);
         let is_further = after.is_none_or(|after| turn(next) > turn(after));
         is_behind_last && is_further && self.ask.after != Some(next)
     }
@@ -277,21 +232,12 @@ impl<A: Address> FindValueTask<A> {
 
     fn add_record(&mut self, record: Record) {
         let slot = record.slot();
-        let room = self.records.len() < MAX_GATHERED;
+        let room = self.records.len() < MAX_GATHERED + PROVIDER_SOURCES * MAX_RECORDS;
         match self.records.iter_mut().find(|held| held.slot() == slot) {
             Some(held) if precedence(record.as_raw(), held.as_raw()) == Ordering::Greater => *held = record,
             Some(_) => {}
             None if room => self.records.push(record),
             None => {}
-        }
-    }
-
-    pub(super) fn on_store(&mut self, reply: StoreReply) {
-        self.local = Local::Told;
-        if let StoreReply::Found { found, .. } = reply {
-            // The own store answers in the same form as a peer; a misfit there would be a bug of the driver, and is a
-            // miss.
-            let _ = self.on_values(None, found, None);
         }
     }
 
@@ -307,34 +253,108 @@ impl<A: Address> FindValueTask<A> {
         (!stale.is_empty()).then(|| (newest.clone(), stale))
     }
 
-    pub(crate) const fn key(&self) -> Key {
-        self.ask.key
-    }
-
-    pub(crate) const fn kind(&self) -> Kind {
-        self.ask.kind
-    }
-
     /// The newest version that was found.
     pub(crate) fn newest(&self) -> Option<&Record> {
         self.records.first()
     }
+}
 
-    /// The peer that was found to be a holder last.
-    pub(super) fn last_holder(&self) -> Option<NodeId> {
+impl<A: Address> QueryTask<A> for FindValueTask<A> {
+    fn next(&mut self, lookup: Option<&mut Lookup<A>>, idle: bool) -> QueryAction<A> {
+        let Some(lookup) = lookup else {
+            return QueryAction::Finish;
+        };
+        match self.local {
+            Local::Unasked => {
+                self.local = Local::Asked;
+                return QueryAction::Get(self.ask);
+            }
+            Local::Asked => return QueryAction::Wait,
+            Local::Answered => {}
+        }
+        if self.has_enough_holders(lookup) {
+            return QueryAction::Finish;
+        }
+        if !self.has_enough_providers()
+            && let Some((holder, page)) = self.pages.pop()
+        {
+            self.reading.push((holder.id, page));
+            return QueryAction::Ask(
+                holder,
+                Request::FindValue(FindValue {
+                    after: Some(page.after),
+                    ..self.ask
+                }),
+            );
+        }
+        match lookup.next() {
+            Step::Ask(contact) if self.region.is_wide() => QueryAction::find_node(contact, lookup),
+            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.ask)),
+            // No other peer is left to ask, so that late answers are worth waiting for.
+            Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => QueryAction::Wait,
+            Step::Done if self.region.is_wide() => self.ask_part(lookup, idle),
+            Step::Done if idle && self.read != Read::Census && self.region.has_clustered_results(lookup) => {
+                self.asked.extend(lookup.results().map(|contact| contact.id));
+                self.look_further()
+            }
+            Step::Done if idle => QueryAction::Finish,
+            Step::Wait | Step::Done => QueryAction::Wait,
+        }
+    }
+
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+        _: Duration,
+    ) -> Result<Learned<A>, InvalidResponse> {
+        match response {
+            Response::Values { found, next, closer } => {
+                self.on_values(Some(from), found, next)?;
+                Ok(closer.into())
+            }
+            // In a part of the region contacts are asked for, and then the value.
+            Response::Nodes {
+                closer,
+                peer_record: None,
+            } => Ok(closer.into()),
+            _ => Err(InvalidResponse),
+        }
+    }
+
+    /// A peer that has failed sends no further page.
+    fn on_failure(&mut self, id: NodeId) -> bool {
+        self.reading.retain(|(holder, _)| *holder != id);
+        false
+    }
+
+    /// A page may still come.
+    fn on_overdue(&mut self, _: NodeId) -> bool {
+        false
+    }
+
+    fn on_store(&mut self, reply: StoreReply) {
+        self.local = Local::Answered;
+        if let StoreReply::Found { found, .. } = reply {
+            // Records that do not fit would be a bug of the driver, and are ignored.
+            let _ = self.on_values(None, found, None);
+        }
+    }
+
+    fn last_holder(&self) -> Option<NodeId> {
         self.holders.last()?.contact.as_ref().map(|contact| contact.id)
     }
 
-    pub(super) fn outcome(&self) -> Option<Outcome<A>> {
-        let withdrawn = |record: &Record| self.ask.kind == Kind::Provider && record.is_tombstone();
-        let found = !self.holders.is_empty();
-        found.then(|| Outcome::Found {
-            records: self
-                .records
-                .iter()
-                .filter(|record| !withdrawn(record))
-                .cloned()
-                .collect(),
+    fn region(&self) -> Option<&Region> {
+        Some(&self.region)
+    }
+
+    fn outcome(&self, lookup: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+        let is_withdrawn = |record: &Record| self.ask.kind == Kind::Provider && record.is_tombstone();
+        let has_answer = !self.holders.is_empty() || lookup?.results().next().is_some();
+        let records = self.records.iter().filter(|record| !is_withdrawn(record));
+        has_answer.then(|| Outcome::Found {
+            records: records.cloned().collect(),
             holders: self.holders.clone(),
         })
     }

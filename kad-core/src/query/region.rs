@@ -1,51 +1,49 @@
-//! Beyond the k nearest: what is done where made-up nodes crowd around a key.
+//! Defence of a key against Sybil nodes.
 //!
-//! Making ids nearer to a key than every honest node costs an attacker next to nothing, and k of them are all that a
-//! lookup of the key finds: they take the record and forget it (Sridhar et al. 2024 hid 99 % of keys in IPFS with 45
-//! nodes each). But real nodes lie evenly in the space, and by the estimate of the network's size it is known how
-//! evenly. Nodes that lie far closer together than chance explains are a *crowd*, and the k nearest are not to be
-//! relied on.
+//! Ids nearer to a key than every honest node cost an attacker almost nothing, and k of them are all that a lookup of
+//! the key finds: they accept the record and drop it (Sridhar et al. 2024 hid 99 % of keys in IPFS with 45 nodes each).
+//! But honest ids are evenly distributed, and the estimated size of the network says how dense. Nodes that lie much
+//! closer together than chance explains are a *Sybil cluster*, and the k nearest cannot be relied on.
 //!
-//! Then the *region* counts: the part of the space around the key in which k nodes are expected, whoever else is there.
-//! It cannot be found by looking up the key, because the honest nodes around tell of the nearest, which is the crowd.
-//! So points of the region that are random, and that the attacker could not know, are looked up instead, one in each of
-//! the parts into which the bits of the key divide the region: its far half, the far half of what is left, and so on.
-//! Whoever is found there is told as well, or asked.
+//! Then the *region* counts: the part of the key space around the key in which k nodes are expected. A lookup of the
+//! key cannot find it, because honest peers name the nearest nodes, which are the cluster. So the query looks up random
+//! points of the region, which the attacker cannot predict: one in its far half, one in the far half of the rest, and
+//! so on. The record is stored at the nodes found there, or read from them, as well.
 //!
 //! ```text
-//!   distance from the key   0 ▏crowd ▏ 4th ▏  3rd part  ▏      2nd part      ▏          1st part          ▏ radius
+//!   distance from the key   0 ▏cluster▏ 4th ▏ 3rd part  ▏      2nd part      ▏          1st part          ▏ radius
 //! ```
 //!
-//! Putting the nodes of a crowd farther apart, so that chance may explain them, leaves room for honest ones among the k
-//! nearest. And crowding all of a region takes as many nodes as the network has there, several times over.
+//! A cluster that is wide enough to look like chance leaves honest nodes among the k nearest. One that fills the whole
+//! region takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
-use crate::{Address, Distance, Key, NodeId, Population};
+use crate::{Address, Distance, Key, NetworkSize, NodeId};
 
-/// Parts of a region that are looked into. One to three of its twenty nodes lie in what is left, and most of them are
-/// found on the way.
+/// Parts of a region that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
+/// nevertheless.
 const MAX_PARTS: u32 = 4;
 
-/// The most nodes that take a record with a crowded key, for every two of k: the k nearest, k of the region, and some
-/// for what of the crowd is found there.
-const MAX_TOLD_PER_TWO_RESULTS: usize = 5;
+/// The most nodes that store a record with an attacked key, for every two of k: the k nearest, k of the region, and
+/// some for nodes of the cluster that are found there.
+const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
-/// So few nodes are never a crowd, however near they are: see [`Region::is_crowd`].
-const NEVER_A_CROWD: usize = 6;
+/// Up to this number, nodes are never a cluster: see [`Region::is_cluster`].
+const NEVER_A_CLUSTER: usize = 6;
 
-/// The surroundings of a key, and how far they were looked into.
+/// The region of a key, and how many parts of it were looked up.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Region {
     key: Key,
     k: usize,
-    population: Option<Population>,
-    /// Parts that were looked into.
+    population: Option<NetworkSize>,
+    /// Parts that were looked up.
     parts: u32,
 }
 
 impl Region {
-    /// Around a key, for all that is known of the size of the network; without that nothing is a crowd.
-    pub(crate) const fn new(key: Key, k: usize, population: Option<Population>) -> Self {
+    /// The region of a key in a network of this size. Without a size no nodes are a cluster.
+    pub(crate) const fn new(key: Key, k: usize, population: Option<NetworkSize>) -> Self {
         Self {
             key,
             k,
@@ -54,59 +52,58 @@ impl Region {
         }
     }
 
-    /// Whether more than the k nearest were looked for.
+    /// Whether the query goes beyond the k nearest.
     pub(crate) const fn is_wide(&self) -> bool {
         self.parts > 0
     }
 
-    /// Whether those that a lookup of the key has found lie closer together than chance explains, so that they are not
-    /// to be relied on.
-    pub(crate) fn is_crowded<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        // So few results tell nothing; what is known around them does.
-        if self.k <= NEVER_A_CROWD {
-            return self.is_suspect(lookup);
+    /// Whether the results of a lookup of the key lie closer together than chance explains.
+    pub(crate) fn has_clustered_results<A: Address>(&self, lookup: &Lookup<A>) -> bool {
+        // So few results prove nothing, but the candidates around them do.
+        if self.k <= NEVER_A_CLUSTER {
+            return self.has_clustered_candidates(lookup);
         }
         let farthest = lookup.results().enumerate().last();
-        farthest.is_some_and(|(before, last)| self.is_crowd(before as u64 + 1, last.id.distance(self.key)))
+        farthest.is_some_and(|(before, last)| self.is_cluster(before as u64 + 1, last.id.distance(self.key)))
     }
 
-    /// Whether those that a lookup of the key knows, asked or not, look like a crowd: the nearest so many of them, for
-    /// any number up to 2 k. They have proven nothing yet, and some may be made up.
-    pub(crate) fn is_suspect<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        self.is_suspicious(lookup.nearest().take(self.k.saturating_mul(2)))
+    /// Whether the candidates of a lookup of the key, asked or not, look like a cluster: the nearest n of them, for any
+    /// n up to 2 k. Some of them may be made up.
+    pub(crate) fn has_clustered_candidates<A: Address>(&self, lookup: &Lookup<A>) -> bool {
+        self.is_clustered(lookup.nearest().take(self.k.saturating_mul(2)))
     }
 
-    /// Whether nodes at these distances, nearest first, look like a crowd.
-    pub(crate) fn is_suspicious(&self, mut nearest_first: impl Iterator<Item = Distance>) -> bool {
+    /// Whether nodes at these distances, nearest first, look like a cluster.
+    pub(crate) fn is_clustered(&self, mut nearest_first: impl Iterator<Item = Distance>) -> bool {
         let mut nodes = 0;
         nearest_first.any(|distance| {
             nodes += 1;
-            self.is_crowd(nodes, distance)
+            self.is_cluster(nodes, distance)
         })
     }
 
-    /// Whether so many nodes within this distance are more than chance explains.
+    /// Whether this number of nodes within a distance is more than chance explains.
     ///
-    /// The distance of the n-th nearest, as the number of nodes expected nearer, has mean n and a deviation of the
-    /// square root of n. It is not believed if it is 2.25 deviations less, and that with the largest network that is
-    /// likely: it happens once in a thousand lookups of twenty honest nodes. Six nodes or fewer are never a crowd.
-    fn is_crowd(&self, nodes: u64, distance: Distance) -> bool {
+    /// The distance of the n-th nearest node, as the number of nodes expected within it, has mean n and a standard
+    /// deviation of the square root of n. It is implausible if it is 2.25 deviations less even in the largest network
+    /// that is likely. That happens in one of a thousand lookups of twenty honest nodes, and never for up to six nodes.
+    fn is_cluster(&self, nodes: u64, distance: Distance) -> bool {
         let Some(population) = self.population else {
             return false;
         };
-        let largest = Population {
+        let largest = NetworkSize {
             nodes: population.high,
             ..population
         };
         largest.rank(distance) < nodes.saturating_sub((nodes * 81 / 16).isqrt())
     }
 
-    /// Whether the first part is being looked into.
+    /// Whether the first part is being looked up.
     pub(crate) const fn is_first_part(&self) -> bool {
         self.parts == 1
     }
 
-    /// The bucket, seen from the key, of which a point is to be looked up next; `None` if the region was looked into.
+    /// The bucket, seen from the key, of which to look up a random point next; `None` after the last one.
     pub(crate) fn next_part(&mut self) -> Option<u32> {
         if self.parts == MAX_PARTS {
             return None;
@@ -115,16 +112,16 @@ impl Region {
         Some(self.radius().leading_zeros() + self.parts - 1)
     }
 
-    /// Whether a node is to be told or asked besides the k nearest: it is in the region and not where the crowd is.
+    /// Whether a node holds the record besides the k nearest: it is in the region and not within the cluster.
     pub(crate) fn wants(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
         let expected = self.population.map_or(0, |population| population.rank(distance));
         distance <= self.radius() && expected > 0
     }
 
-    /// The most nodes that take a record.
+    /// The most nodes that store a record.
     pub(crate) const fn room(&self) -> usize {
-        self.k.saturating_mul(MAX_TOLD_PER_TWO_RESULTS) / 2
+        self.k.saturating_mul(MAX_HOLDERS_PER_TWO_RESULTS) / 2
     }
 
     pub(crate) fn radius(&self) -> Distance {

@@ -1,4 +1,4 @@
-//! How the replicas of one record come to their nodes.
+//! How the replicas of one record get to their nodes.
 //!
 //! Signed and small records are sent to each node. The bytes of a large immutable value leave this node about once, and
 //! not once for each replica:
@@ -9,34 +9,37 @@
 //!        └─► some have it already: OFFER to the others, naming these holders            └─► they fetch it
 //! ```
 //!
-//! For each replica that exists, two more are made at a time, so that no holder's uplink is the bottleneck. A node that
-//! could not fetch a value is sent its bytes.
+//! For each existing replica, two more are created at a time, so that the uplink of no holder is the bottleneck. A node
+//! that could not fetch a value gets its bytes.
 
 use alloc::vec::Vec;
 
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
-use crate::{Kind, NodeId, Record, Verdict};
+use crate::{Address, Contact, Kind, NodeId, Record, Verdict};
 
-/// Replicas of a value that are made at a time, for each that exists.
+/// Replicas of a value that are created at a time, for each existing one.
 const FETCHES_PER_HOLDER: usize = 2;
+
+/// Nodes that have acknowledged a record, and nodes that have refused it, with the reasons.
+pub(super) type Replies<A> = (Vec<Contact<A>>, Vec<(Contact<A>, Verdict)>);
 
 /// The replicas of one record, in the order in which their nodes were chosen.
 #[derive(Debug)]
-pub(super) struct Replicas {
+pub(super) struct Replicas<A> {
     /// Whether the record is offered before it is sent.
     is_offered: bool,
-    replicas: Vec<Replica>,
+    replicas: Vec<Replica<A>>,
 }
 
-/// A replica, or what will be one.
+/// A replica at a node, or one that is being created.
 #[derive(Debug)]
-struct Replica {
-    node: NodeId,
-    /// What the node was sent last.
+struct Replica<A> {
+    node: Contact<A>,
+    /// The last message to the node.
     sent: Sent,
-    /// Whether the node has yet to answer that.
+    /// Whether the node has not answered it yet.
     is_in_flight: bool,
-    /// Whether the node has answered anything about the record.
+    /// Whether the node has answered any message about the record.
     has_answered: bool,
     /// Whether the node has failed.
     is_gone: bool,
@@ -44,7 +47,7 @@ struct Replica {
     verdict: Option<Verdict>,
 }
 
-/// What a node was sent of a record.
+/// The part of a record that a node was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sent {
     Nothing,
@@ -67,8 +70,8 @@ pub(super) enum Next {
     Wait,
 }
 
-impl Replicas {
-    /// None yet. Immutable records of at least `offered_from` bytes are offered before they are sent.
+impl<A: Address> Replicas<A> {
+    /// No replicas yet. Immutable records of at least `offered_from` bytes are offered before they are sent.
     pub(super) fn new(record: &Record, offered_from: usize) -> Self {
         Self {
             is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offered_from,
@@ -76,9 +79,9 @@ impl Replicas {
         }
     }
 
-    /// A node should hold the record. One that was added before keeps what is known of it.
-    pub(super) fn add(&mut self, node: NodeId) {
-        if !self.contains(node) {
+    /// Adds a node that should store the record, unless it was added before.
+    pub(super) fn add(&mut self, node: Contact<A>) {
+        if !self.contains(node.id) {
             self.replicas.push(Replica {
                 node,
                 sent: Sent::Nothing,
@@ -91,19 +94,38 @@ impl Replicas {
     }
 
     pub(super) fn contains(&self, node: NodeId) -> bool {
-        self.replicas.iter().any(|replica| replica.node == node)
+        self.get(node).is_some()
+    }
+
+    fn get(&self, node: NodeId) -> Option<&Replica<A>> {
+        self.replicas.iter().find(|replica| replica.node.id == node)
+    }
+
+    fn get_mut(&mut self, node: NodeId) -> Option<&mut Replica<A>> {
+        self.replicas.iter_mut().find(|replica| replica.node.id == node)
     }
 
     /// Each node and its final answer.
-    pub(super) fn verdicts(&self) -> impl Iterator<Item = (NodeId, Verdict)> + '_ {
-        let verdict = |replica: &Replica| replica.verdict.map(|verdict| (replica.node, verdict));
-        self.replicas.iter().filter_map(verdict)
+    pub(super) fn verdicts(&self) -> impl Iterator<Item = (&Contact<A>, Verdict)> {
+        let replicas = self.replicas.iter();
+        replicas.filter_map(|replica| Some((&replica.node, replica.verdict?)))
     }
 
     /// The nodes that have acknowledged the record.
-    pub(super) fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
-        let verdicts = self.verdicts();
-        verdicts.filter_map(|(node, verdict)| verdict.is_acknowledgement().then_some(node))
+    pub(super) fn holders(&self) -> impl Iterator<Item = &Contact<A>> {
+        let acknowledged = self
+            .verdicts()
+            .filter(|(_, verdict)| verdict.is_acknowledgement());
+        acknowledged.map(|(node, _)| node)
+    }
+
+    /// The nodes that have acknowledged the record, and those that have refused it, with the reasons.
+    pub(super) fn replies(&self) -> Replies<A> {
+        let refused = self
+            .verdicts()
+            .filter(|(_, verdict)| !verdict.is_acknowledgement());
+        let refused = refused.map(|(node, verdict)| (node.clone(), verdict));
+        (self.holders().cloned().collect(), refused.collect())
     }
 
     /// Whether each node has given its final answer or failed.
@@ -112,23 +134,23 @@ impl Replicas {
         replicas.all(|replica| replica.verdict.is_some() || replica.is_gone)
     }
 
-    /// How many nodes were asked and have not failed before their final answer.
+    /// The number of nodes that have not failed before their final answer.
     pub(super) fn len(&self) -> usize {
-        let counts = |replica: &&Replica| !replica.is_gone || replica.verdict.is_some();
+        let counts = |replica: &&Replica<A>| !replica.is_gone || replica.verdict.is_some();
         self.replicas.iter().filter(counts).count()
     }
 
-    /// How many of these have answered anything about the record.
+    /// How many of these have answered any message about the record.
     pub(super) fn answered(&self) -> usize {
         let counts =
-            |replica: &&Replica| replica.has_answered && (!replica.is_gone || replica.verdict.is_some());
+            |replica: &&Replica<A>| replica.has_answered && (!replica.is_gone || replica.verdict.is_some());
         self.replicas.iter().filter(counts).count()
     }
 
-    /// Whether a node was offered the record, wants it, and waits for it.
+    /// Whether a node wants the record that it was offered.
     pub(super) fn is_waiting(&self, node: NodeId) -> bool {
-        let replica = self.replicas.iter().find(|replica| replica.node == node);
-        replica.is_some_and(|replica| !replica.is_in_flight && !replica.is_gone && replica.verdict.is_none())
+        self.get(node)
+            .is_some_and(|replica| !replica.is_in_flight && !replica.is_gone && replica.verdict.is_none())
     }
 
     /// STOREs of the record that were not answered yet.
@@ -136,16 +158,15 @@ impl Replicas {
         self.in_flight(Sent::Record).count()
     }
 
-    fn in_flight(&self, sent: Sent) -> impl Iterator<Item = &Replica> {
+    fn in_flight(&self, sent: Sent) -> impl Iterator<Item = &Replica<A>> {
         let is_counted =
-            move |replica: &&Replica| replica.is_in_flight && !replica.is_gone && replica.sent == sent;
+            move |replica: &&Replica<A>| replica.is_in_flight && !replica.is_gone && replica.sent == sent;
         self.replicas.iter().filter(is_counted)
     }
 
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not [`Next::Wait`].
     pub(super) fn next_for(&self, node: NodeId) -> Next {
-        let replica = self.replicas.iter().find(|replica| replica.node == node);
-        let sent = replica.map_or(Sent::Nothing, |replica| replica.sent);
+        let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
@@ -155,13 +176,13 @@ impl Replicas {
                 .verdict
                 .is_some_and(|verdict| verdict.is_acknowledgement())
         });
-        let holders: Vec<NodeId> = stored.map(|replica| replica.node).collect();
+        let holders: Vec<NodeId> = stored.map(|replica| replica.node.id).collect();
         if !holders.is_empty() {
             let fetching = self.in_flight(Sent::Holders).count();
             if fetching >= FETCHES_PER_HOLDER * holders.len() {
                 return Next::Wait;
             }
-            // The first one is asked first: each OFFER begins with another holder.
+            // A node asks the first holder first, so each OFFER begins with another one.
             let (count, first) = (holders.len().min(MAX_OFFER_HOLDERS), fetching % holders.len());
             return Next::Offer(holders.into_iter().cycle().skip(first).take(count).collect());
         }
@@ -176,7 +197,7 @@ impl Replicas {
         }
     }
 
-    /// The request was sent that [`next_for`](Self::next_for) named.
+    /// The message of [`next_for`](Self::next_for) was sent.
     pub(super) fn on_sent(&mut self, node: NodeId, next: &Next) {
         let sent = match next {
             Next::Wait => return,
@@ -184,14 +205,14 @@ impl Replicas {
             Next::Offer(holders) if holders.is_empty() => Sent::Key,
             Next::Offer(_) => Sent::Holders,
         };
-        if let Some(replica) = self.replicas.iter_mut().find(|replica| replica.node == node) {
+        if let Some(replica) = self.get_mut(node) {
             (replica.sent, replica.is_in_flight) = (sent, true);
         }
     }
 
-    /// A node has answered. False if it waits for more: it wants a value that it was offered.
+    /// A node has answered. False if it wants the value that it was offered.
     pub(super) fn on_verdict(&mut self, node: NodeId, verdict: Verdict) -> bool {
-        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.node == node) else {
+        let Some(replica) = self.get_mut(node) else {
             return true;
         };
         (replica.is_in_flight, replica.has_answered) = (false, true);
@@ -202,15 +223,16 @@ impl Replicas {
         true
     }
 
-    /// A node takes too long: others go on without it. Its answer still counts if it comes.
+    /// The query continues without the response of a node, which still counts if it comes.
     pub(super) fn on_overdue(&mut self, node: NodeId) {
-        let overdue = self.replicas.iter_mut().filter(|replica| replica.node == node);
-        overdue.for_each(|replica| replica.is_in_flight = false);
+        if let Some(replica) = self.get_mut(node) {
+            replica.is_in_flight = false;
+        }
     }
 
-    /// A node has failed. Whether it owes an answer about the record.
+    /// A node has failed. Returns whether it had not answered a message about the record.
     pub(super) fn on_failure(&mut self, node: NodeId) -> bool {
-        let Some(replica) = self.replicas.iter_mut().find(|replica| replica.node == node) else {
+        let Some(replica) = self.get_mut(node) else {
             return false;
         };
         replica.is_gone = true;

@@ -1,4 +1,4 @@
-//! Writes and reads of a key, among nodes that crowd around it and lie, and among honest ones.
+//! Writes and reads of a key, within a Sybil cluster and among honest nodes.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec;
@@ -10,14 +10,15 @@ use super::*;
 use crate::lookup::{LookupConfig, Seed};
 use crate::rng::Rng;
 use crate::{
-    Distance, Found, Key, Kind, NetworkId, Parameters, Population, Read, Record, Rules, Verdict, Want,
+    Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
+    Want,
 };
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
 const LOCAL: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 
-/// Everybody around a key. The honest know all but what is made up, the sybils only each other and what is made up.
+/// All nodes around a key. Honest nodes know all real nodes; Sybil nodes know only each other and fabricated ones.
 struct World {
     rng: Rng,
     record: Record,
@@ -70,13 +71,13 @@ impl World {
         self.record.key()
     }
 
-    fn population() -> Population {
-        let mut population = Population::guess(1, Distance::from_limbs([u64::MAX; 4]));
+    fn population() -> NetworkSize {
+        let mut population = NetworkSize::guess(1, Distance::from_limbs([u64::MAX; 4]));
         (population.nodes, population.low, population.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
         population
     }
 
-    /// The nearest to a point that somebody tells.
+    /// The contacts that a node returns as nearest to a point.
     fn told_by(&self, teller: NodeId, target: Key) -> Vec<Contact<u32>> {
         let mut known = self.sybils.clone();
         known.extend(if self.sybils.contains(&teller) {
@@ -93,6 +94,7 @@ impl World {
     fn lookup(&mut self, target: Key) -> Lookup<u32> {
         let mut config = LookupConfig::new(K, 3, 1);
         config.radius = Self::population().radius(K as u64);
+        config.reach = config.radius;
         config.near = K;
         let first = (self.rng.next_u64() % (NODES / 2)) as usize;
         let seeds = self.honest[first..first + K].iter();
@@ -100,32 +102,32 @@ impl World {
         Lookup::new(LOCAL, target, config, seeds)
     }
 
-    fn run(&mut self, task: Task<u32>) -> (Deeds, Outcome<u32>) {
+    fn run(&mut self, task: Task<u32>) -> (Deeds, Result<Outcome<u32>, QueryError>) {
         let mut query = Query {
             id: Some(QueryId(1)),
             released: false,
             started: Instant::ZERO,
             progress: Instant::ZERO,
             pace: Pace::default(),
-            effort: Effort::default(),
-            flights: Vec::new(),
+            effort: QueryStats::default(),
+            requests: Vec::new(),
             lookup: Some(self.lookup(self.key())),
             task,
         };
         let (mut deeds, mut under_way) = (Deeds::default(), VecDeque::new());
         loop {
             match query.next() {
-                Todo::Ask(contact, request) => {
+                QueryAction::Ask(contact, request) => {
                     deeds.requests += 1;
-                    let flight = Handle::from_u64(deeds.requests as u64);
-                    query.flights.push(flight);
-                    under_way.push_back((flight, contact, request));
+                    let handle = Handle::from_u64(deeds.requests as u64);
+                    query.requests.push(handle);
+                    under_way.push_back((handle, contact, request));
                 }
-                Todo::Get(_) => query.on_store(StoreReply::Found {
+                QueryAction::Get(_) => query.on_store(StoreReply::Found {
                     found: Vec::new(),
                     next: None,
                 }),
-                Todo::LookInto { bucket } => {
+                QueryAction::ProbeRegion { bucket } => {
                     deeds.parts += 1;
                     let radius = query.region().expect("it is for a key").radius();
                     let mut distance = self.rng.distance_in_bucket(bucket);
@@ -134,9 +136,9 @@ impl World {
                     }
                     query.lookup = Some(self.lookup(self.key().at(distance)));
                 }
-                Todo::Wait => {
-                    let (flight, contact, request) = under_way.pop_front().expect("something to wait for");
-                    query.flights.retain(|&other| other != flight);
+                QueryAction::Wait => {
+                    let (handle, contact, request) = under_way.pop_front().expect("something to wait for");
+                    query.requests.retain(|&other| other != handle);
                     if let Request::Store { .. } = request {
                         deeds.stores.push(contact.id);
                     }
@@ -147,14 +149,13 @@ impl World {
                         None => query.on_failure(contact.id),
                     }
                 }
-                Todo::Finish => return (deeds, query.outcome(K, Instant::ZERO)),
-                Todo::Put(..)
-                | Todo::Keep(..)
-                | Todo::Note { .. }
-                | Todo::Store(_)
-                | Todo::AnnounceJoined
-                | Todo::NextBucket
-                | Todo::WalkTo(_) => {
+                QueryAction::Finish => return (deeds, query.outcome(K, Instant::ZERO)),
+                QueryAction::PutOthers { .. }
+                | QueryAction::PutOwn { .. }
+                | QueryAction::Store(_)
+                | QueryAction::AnnounceJoined
+                | QueryAction::NextBucket
+                | QueryAction::FindRegion(_) => {
                     unreachable!("neither joins nor keeps nor compares nor stores many")
                 }
             }
@@ -172,7 +173,7 @@ impl World {
             }
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: self.told_by(id, target),
-                card: None,
+                peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
                 found: match self.holders.contains(&id) {
@@ -194,21 +195,22 @@ impl World {
         })
     }
 
-    fn put(&mut self, population: Option<Population>) -> Deeds {
+    fn put(&mut self, population: Option<NetworkSize>) -> Deeds {
         let region = Region::new(self.key(), K, population);
-        let role = Role::Publish { keep: false };
-        let placing = Placing {
+        let role = StoreReason::Publish { keep: false };
+        let policy = PlacementPolicy {
             k: K,
             me: None,
             population,
             bytes_in_flight: usize::MAX,
             offered_from: usize::MAX,
+            enough: K,
         };
-        let task = StoreTask::new(self.record.clone(), None, role, &placing, usize::MAX, region);
+        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX, region);
         self.run(Task::Store(task)).0
     }
 
-    fn get(&mut self, read: Read, population: Option<Population>) -> (Deeds, usize) {
+    fn get(&mut self, read: Read, population: Option<NetworkSize>) -> (Deeds, usize) {
         let ask = FindValue {
             key: self.key(),
             kind: Kind::Immutable,
@@ -219,12 +221,12 @@ impl World {
         let region = Region::new(self.key(), K, population);
         let task = FindValueTask::new(ask, read, region);
         match self.run(Task::FindValue(task)) {
-            (deeds, Outcome::Found { records, .. }) => (deeds, records.len()),
+            (deeds, Ok(Outcome::Found { records, .. })) => (deeds, records.len()),
             (deeds, _) => (deeds, 0),
         }
     }
 
-    /// The honest nodes nearest to the key that hold the record, of so many.
+    /// How many of the given number of honest nodes nearest to the key hold the record.
     fn honest_holders(&self, nearest: usize) -> usize {
         let mut honest = self.honest.clone();
         honest.sort_unstable_by_key(|id| id.distance(self.key()));
@@ -237,7 +239,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn a_record_gets_past_a_crowd_and_is_found_behind_it(seed: u64, sybils in K..=3 * K) {
+    fn a_record_gets_past_a_sybil_cluster_and_is_found_behind_it(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
         let put = world.put(Some(World::population()));
         prop_assert!((1..=4).contains(&put.parts), "{} parts", put.parts);
@@ -252,18 +254,18 @@ proptest! {
     }
 
     #[test]
-    fn where_the_size_of_the_network_is_not_known_nothing_is_a_crowd(seed: u64, sybils in K..=3 * K) {
+    fn no_sybil_cluster_is_detected_while_the_network_size_is_unknown(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
         prop_assert_eq!(world.put(None).parts, 0);
         prop_assert_eq!(world.get(Read::Quorum(K), None).0.parts, 0);
     }
 
     #[test]
-    fn among_honest_nodes_a_record_goes_to_the_nearest_and_to_hardly_anybody_else(seed: u64) {
+    fn among_honest_nodes_a_record_goes_to_the_nearest_and_to_few_others(seed: u64) {
         let mut world = World::new(seed, 0);
         let put = world.put(Some(World::population()));
         prop_assert_eq!(world.honest_holders(K), K);
-        // A few in a hundred thousand keys lie in the middle of a crowd by chance.
+        // A few in a hundred thousand keys lie in the middle of a dense cluster by chance.
         prop_assume!(put.parts == 0);
         prop_assert!(put.stores.len() <= 2 * K, "{} stores", put.stores.len());
         let (read, found) = world.get(Read::First, Some(World::population()));
@@ -271,7 +273,7 @@ proptest! {
     }
 
     #[test]
-    fn who_finds_nothing_behind_a_crowd_comes_to_an_end(seed: u64, sybils in K..=3 * K) {
+    fn a_read_that_finds_nothing_behind_a_sybil_cluster_terminates(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
         let (read, found) = world.get(Read::First, Some(World::population()));
         prop_assert_eq!((found, read.parts), (0, 4));

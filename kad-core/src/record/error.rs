@@ -1,30 +1,30 @@
-//! Why a record is refused.
+//! Errors of records.
 
 use core::fmt;
 
-/// Why a record was refused. Nothing changed where it was refused.
+/// Why a record is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RecordError {
-    /// Bytes that are no record: too short, an impossible length, an unknown flag.
+    /// The bytes are too short, or have an invalid length or an unknown flag.
     Malformed,
-    /// A version of the layout that we do not know.
+    /// An unknown version of the layout.
     UnknownVersion,
-    /// A kind of record that we do not know.
+    /// An unknown kind of record.
     UnknownKind,
     /// The value, salt or payload is larger than the network allows.
     TooLarge,
-    /// An immutable value that does not hash to the key it was asked or stored under.
+    /// The key is not the requested one.
     WrongKey,
-    /// The signature does not cover these bytes in this network.
+    /// The signature is not valid for these bytes in this network.
     BadSignature,
-    /// Its life is over.
+    /// The record has expired.
     Expired,
-    /// It claims to live longer than the network allows, or (a tombstone) shorter than older versions could.
+    /// The lifetime is longer than the network allows, or that of a tombstone is shorter than the longest.
     BadLifetime,
-    /// It claims to have been made more than [`MAX_CLOCK_SKEW`](super::MAX_CLOCK_SKEW) in the future.
+    /// The record was issued more than [`MAX_CLOCK_SKEW`](super::MAX_CLOCK_SKEW) in the future.
     FromTheFuture,
-    /// The node does not want it: its operator or its application refuses such records.
+    /// The operator or the application denies the record.
     Denied,
 }
 

@@ -12,7 +12,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Announcement, Content, Kind, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion, RecordError};
+use super::{
+    Announcement, Content, Kind, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion, RecordError, ReplicaClass,
+};
 use crate::crypto::{self, Domain, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::{Key, UnixTime};
 
@@ -37,7 +39,8 @@ const AFTER_AUTHOR: usize = AUTHOR + PUBLIC_KEY_BYTES;
 const MUTABLE_SALT: usize = AFTER_AUTHOR + 8 + 8 + 8 + 1;
 const PROVIDER_PAYLOAD: usize = AFTER_AUTHOR + 8 + 8 + 32;
 
-/// Bytes that have the layout of a record, with the moment at which its life ends. Nothing is proven yet.
+/// Bytes that have the layout of a record, with the time at which it expires. Only a [`Record`](super::Record) is
+/// verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawRecord {
     bytes: Bytes,
@@ -185,7 +188,7 @@ impl RawRecord {
         }
     }
 
-    /// What the value of an immutable record is; [`Content::PLAIN`] for the other kinds.
+    /// The content of an immutable record; [`Content::PLAIN`] for the other kinds.
     #[must_use]
     pub fn content(&self) -> Content {
         let content = match self.kind() {
@@ -195,7 +198,13 @@ impl RawRecord {
         content.unwrap_or(Content::PLAIN)
     }
 
-    /// When its life ends.
+    /// How many nodes hold it.
+    #[must_use]
+    pub fn replicas(&self) -> ReplicaClass {
+        self.content().replicas()
+    }
+
+    /// The time at which it expires.
     #[must_use]
     pub const fn expiry(&self) -> UnixTime {
         self.expiry
@@ -207,8 +216,8 @@ impl RawRecord {
         &self.bytes
     }
 
-    /// A short form by which two holders see whether they have the same. Immutable records that differ in their expiry
-    /// alone have the same.
+    /// The digest by which two holders compare their records. Immutable records that differ only in their expiry have
+    /// the same.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         crypto::hash(Domain::RecordDigest, &[&self.bytes])
@@ -255,19 +264,27 @@ impl RawRecord {
         }
     }
 
-    /// The owner or the provider that the bytes name, verified or not; `None` for immutable records.
+    /// The time of the signature, as the author claims; `None` for immutable records.
+    #[must_use]
+    pub fn issued(&self) -> Option<UnixTime> {
+        self.signed().map(|signed| signed.issued)
+    }
+
+    /// The owner or the provider; `None` for immutable records.
     #[must_use]
     pub fn author(&self) -> Option<PublicKey> {
         self.signed().map(|signed| signed.author)
     }
 
-    /// Whether the bytes say that they delete (mutable) or withdraw (provider) what was there, verified or not.
+    /// Whether this deletes a mutable record or withdraws an announcement.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
         self.kind() != Kind::Immutable && self.bytes[2] & TOMBSTONE != 0
     }
 
-    pub(super) fn salt(&self) -> &[u8] {
+    /// The salt of a mutable record; empty for the other kinds.
+    #[must_use]
+    pub fn salt(&self) -> &[u8] {
         match self.kind() {
             Kind::Mutable => &self.bytes[MUTABLE_SALT..self.value_range().0],
             Kind::Immutable | Kind::Provider => &[],

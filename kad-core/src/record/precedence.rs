@@ -1,22 +1,21 @@
-//! Which of two records of one slot wins, and what a store says of one that comes in.
+//! The order of the versions of a record, and the verdicts of a store.
 
 use core::cmp::Ordering;
 
 use super::{Kind, RawRecord, Record, RecordError};
 
-/// Which of two records of one slot wins: the greater one, everywhere, whatever the order of arrival.
+/// Compares two records of one slot. The greater one wins on each node, whatever the order of arrival.
 ///
 /// Mutable: by `(seq, tombstone, value, expiry)`; provider: the same with `issued` in the place of `seq`; immutable:
-/// the one that lives longer. So two writers who race end in one value on every node.
+/// the one that expires later. So concurrent writers end with the same value on all nodes.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
     let tombstone = |raw: &RawRecord| raw.signed().is_some_and(|signed| signed.tombstone);
     (a.seq(), tombstone(a), a.value(), a.expiry()).cmp(&(b.seq(), tombstone(b), b.value(), b.expiry()))
 }
 
-/// What a store does with an incoming record, given what it holds in the slot.
-///
-/// This is the rule that every backend applies inside its own write, so that all agree.
+/// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
+/// transaction as the write.
 #[must_use]
 pub fn judge(held: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
     if let Some(expected) = expected {
@@ -35,51 +34,50 @@ pub fn judge(held: Option<&RawRecord>, incoming: &Record, expected: Option<u64>)
     }
 }
 
-/// What became of one record of a STORE. Only the first two are an acknowledgement.
+/// The result of storing one record. Only the first two are acknowledgements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Verdict {
-    /// It is on this node's disk.
+    /// The record is on disk.
     Stored,
-    /// The node already held the same, or an immutable value that lives longer.
+    /// The node already has the same record, or an immutable value that expires later.
     Unchanged,
-    /// The node holds a newer version.
+    /// The node has a newer version.
     Stale {
-        /// The version it holds.
+        /// The current version.
         current: u64,
     },
-    /// The expected version is not the one it holds.
+    /// The expected version is not the current one.
     Conflict {
-        /// The version it holds, 0 for none.
+        /// The current version, 0 for none.
         current: u64,
     },
-    /// No room: a limit of the node is reached.
+    /// A limit of the store is reached.
     Full,
-    /// The record was refused as such.
+    /// The record is invalid or denied.
     Refused(RecordError),
-    /// The node could not write; it may be well later.
+    /// The store failed; a later attempt may succeed.
     Failed,
-    /// The node is nowhere near the key; it told of nodes that are.
+    /// The node is not near the key. Its response has nearer ones.
     NotNear,
-    /// The record is written anew faster than the node allows.
-    TooOften,
+    /// The write rate limit of the record is reached.
+    RateLimited,
     /// The node stores nothing for others.
     StoresNothing,
-    /// The node was offered a value that it does not have and could not fetch: it wants the bytes.
+    /// The node lacks the offered value and could not fetch it: it needs the bytes.
     Wanted,
 }
 
 impl Verdict {
-    /// Whether the node now holds this record, or one at least as good.
+    /// Whether the node has this record now, or one that wins over it.
     #[must_use]
     pub const fn is_acknowledgement(&self) -> bool {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the node says that it is no holder of this record, whatever becomes of it: the next nearest should have
-    /// it in its place.
+    /// Whether the node declines to hold records under this key, so that the next nearest node takes its place.
     #[must_use]
-    pub const fn is_no_holder(&self) -> bool {
+    pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)
     }
 }

@@ -11,19 +11,18 @@ pub struct TableConfig {
     /// Sizes of the first buckets, from the far half inwards: wider ones buy hops for memory. Default none; see
     /// [`with_wide`](Self::with_wide).
     pub wide: Vec<u16>,
-    /// So many contacts nearest to the own id are kept even where their bucket is full: see `table/neighbourhood.rs`.
-    /// Default k, so that a node knows the holders of what lies near to it; 0 switches it off. More than a bucket's
-    /// size makes buckets grow up to this many.
+    /// The number of contacts nearest to this node's id that are kept even if their bucket is full: see
+    /// `table/neighbourhood.rs`. Default k, so that a node knows the holders of keys near its id; 0 turns it off.
+    /// Buckets grow up to this number.
     pub neighbourhood: usize,
-    /// Hundredths of the places of a far bucket that are open to whoever answers faster or stands where nobody else
-    /// does: see `table/proximity.rs` and `table/spread.rs`. Default 50, so that an attacker with fast machines or
-    /// chosen ids gets half of a bucket at most; 0 switches both off.
+    /// Percentage of a far bucket that is open to faster contacts and to those from regions without contacts: see
+    /// `table/proximity.rs` and `table/spread.rs`. Default 50, so that an attacker with fast machines or chosen ids
+    /// gets at most half of a bucket; 0 turns both off.
     pub proximity_share: u8,
-    /// Whether contacts of a far bucket that crowd in one region of it make room for those of others: see
-    /// `table/spread.rs`. Default true: it saves a fifth of the hops. It takes places out of the same share.
+    /// Whether contacts from regions of a far bucket without contacts replace others: see `table/spread.rs`. Default
+    /// true: it saves a fifth of the hops.
     pub spread: bool,
-    /// Contacts of a bucket that wait for a place. Default 4: two requests in a row must fail before a place falls
-    /// free, so a bucket rarely loses more than that between two refreshes.
+    /// Contacts of a bucket that wait for a place. Default 4: a bucket rarely loses more between two refreshes.
     pub replacements: usize,
     /// Requests in a row that may fail before a contact is removed. Default 2: one lost packet is no death. At most
     /// 127.
@@ -34,8 +33,8 @@ pub struct TableConfig {
     pub puzzle_bits: u32,
 }
 
-/// How many contacts of one address group a bucket and a table take. They fight with small networks whose members share
-/// a provider, where [`GroupLimits::NONE`] is right; addresses outside of global scope are never limited.
+/// Limits for contacts of one address group. Small networks whose nodes share a provider need [`GroupLimits::NONE`];
+/// addresses outside of global scope are never limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupLimits {
     /// Of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as discv5 and Ethereum's discv4 have it.
@@ -94,9 +93,8 @@ impl TableConfig {
 
     /// The same with other sizes of the first buckets, from the far half inwards.
     ///
-    /// A lookup starts from the contacts nearest to its target: among eight times as many the nearest one shares three
-    /// bits more. It costs the memory of the contacts, more lookups to join, and PINGs to keep them fresh: one in a
-    /// refresh interval for each contact of whom nothing else was asked.
+    /// A lookup starts from the contacts nearest to its target: among eight times as many, the nearest one shares three
+    /// bits more. It costs memory, more lookups to join, and a PING to each idle contact in a refresh interval.
     ///
     /// ```
     /// use kad_core::table::TableConfig;
@@ -110,18 +108,14 @@ impl TableConfig {
         self
     }
 
-    /// The same for a full table: one that knows every member of a network of up to `max_contacts`, at most
-    /// [`MAX_FULL_CONTACTS`], so that a lookup is over in one hop.
+    /// The same for a full table, which has all nodes of a network of up to `max_contacts`, at most
+    /// [`MAX_FULL_CONTACTS`], so that lookups take one hop.
     ///
-    /// Ids are hashes, so bucket `i` of such a network has one of 2^(i + 1) members, give or take a few standard
-    /// deviations; it gets as many places, and none fewer than before. So nearly all of a network of that size fit, and
-    /// the whole table is bounded by the sum. In a larger network each bucket holds its share, and whoever comes later
-    /// waits for a place as in any full bucket; the near buckets, where the own neighbours are, have the places that
-    /// they have in any table.
+    /// Ids are hashes, so bucket `i` of such a network has one of 2^(i + 1) nodes, within a few standard deviations. It
+    /// gets as many places, and not fewer than before. In a larger network each bucket has its share.
     ///
-    /// Of one address group it takes a share of all, instead of a number that is right for buckets of k: one of 256 of
-    /// a /24, one of 32 of a /16. In a bucket that has room for everybody nobody is pushed out by those who come in
-    /// numbers, so the limits need not hold for each bucket on its own.
+    /// Limits for address groups are shares of the table: one of 256 for a /24, one of 32 for a /16. They need not hold
+    /// for each bucket, because no contact of a bucket with room for all displaces another one.
     #[must_use]
     pub fn full(self, max_contacts: usize) -> Self {
         let max_contacts = max_contacts.min(MAX_FULL_CONTACTS);
@@ -130,7 +124,7 @@ impl TableConfig {
             let share = max_contacts >> (bucket + 1);
             let size = share + SPREAD * share.isqrt();
             let ordinary = self.bucket_size(bucket);
-            // Beyond the wide ones that there were, an ordinary bucket has room enough from here on.
+            // From here on, ordinary buckets are large enough.
             if size <= ordinary && bucket as usize >= self.wide.len() {
                 break;
             }
@@ -155,29 +149,27 @@ impl TableConfig {
     }
 
     /// Places of a bucket that proximity leaves alone.
-    pub(super) fn tenured_places(&self, bucket: u32) -> usize {
+    pub(super) fn protected_places(&self, bucket: u32) -> usize {
         let size = self.bucket_size(bucket);
         size - size.saturating_mul(self.proximity_share.min(100).into()) / 100
     }
 }
 
-/// Contacts for which a full table has room unless told otherwise: some 2 MB with their addresses, and more than most
-/// networks have servers.
+/// The default size of a full table: some 2 MB with the addresses, and more than most networks have servers.
 pub const DEFAULT_FULL_CONTACTS: usize = 16_384;
 
-/// The most contacts for which a full table can have room: with what the buckets may hold beyond their shares, and k in
-/// each of 256 buckets, there are fewer than the 65,536 places of a table.
+/// The largest size of a full table: with the spare places of the buckets there are fewer than 65,536, as a table
+/// needs.
 pub const MAX_FULL_CONTACTS: usize = 49_152;
 
-/// Standard deviations above its mean for which a bucket of a full table has room: one network of 30,000 has more in
-/// it.
+/// Standard deviations above its mean for which a bucket of a full table has places: one network in 30,000 needs more.
 const SPREAD: usize = 4;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::rng::Rng;
-    use crate::table::{Admission, RoutingTable};
+    use crate::table::{InsertResult, RoutingTable};
     use crate::{Contact, ID_BITS, Instant, MAX_CLOSER, NodeId};
 
     fn places(config: &TableConfig) -> usize {
@@ -231,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_of_a_network_of_that_size_fits() {
+    fn all_nodes_of_a_network_of_that_size_fit() {
         for (seed, members) in [(1, 64), (2, 500), (3, 2000), (4, 4096)] {
             let mut rng = Rng::new(seed);
             let config = TableConfig::new(20, 0).full(members);
@@ -239,7 +231,7 @@ mod tests {
             for _ in 0..members {
                 assert_eq!(
                     table.answered(Instant::ZERO, &contact(&mut rng), None),
-                    Admission::Added
+                    InsertResult::Added
                 );
             }
         }
@@ -249,7 +241,7 @@ mod tests {
     fn in_a_larger_network_newcomers_wait_and_neighbours_are_let_in_all_the_same() {
         let mut rng = Rng::new(5);
         let mut config = TableConfig::new(20, 0).full(512);
-        // The nearest, and those from where nobody stands, enter full buckets by rules of their own.
+        // Neighbours and contacts from empty regions enter full buckets by separate rules.
         (config.neighbourhood, config.spread) = (0, false);
         let mut table = RoutingTable::new(contact(&mut rng).id, config.clone());
         let mut all = Vec::new();
@@ -258,8 +250,8 @@ mod tests {
             let index = table.local().distance(newcomer.id.to_key()).leading_zeros();
             let room = table.has_room(index);
             let admitted = table.answered(Instant::ZERO, &newcomer, None);
-            assert_eq!(admitted == Admission::Added, room);
-            assert_eq!(!room, matches!(admitted, Admission::Waiting { .. }));
+            assert_eq!(admitted == InsertResult::Added, room);
+            assert_eq!(!room, matches!(admitted, InsertResult::Waiting { .. }));
             all.push((index, newcomer.id));
         }
         assert!(table.len() <= places(&config) && table.len() >= 512);

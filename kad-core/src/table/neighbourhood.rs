@@ -1,26 +1,22 @@
-//! The neighbourhood: the contacts nearest to the own id, kept whole.
+//! The neighbourhood: the contacts nearest to this node's id, without gaps.
 //!
-//! A node answers for its own region: it is asked who the holders of a key near it are, it is one of them, and it hands
-//! its records on to the others. So it must know its k nearest, all of them. Plain buckets do not see to that. The k
-//! nearest fill the deepest buckets and a part of the one at the edge, which may have more members in the network than
-//! places; whoever came first keeps those. Of the nodes of IPFS, 61 % knew all of their 20 nearest in 2022.
+//! A node names the holders of keys near its id, is one of them, and compares its records with the others. So it must
+//! know all of its k nearest nodes. Plain buckets do not ensure that: the k nearest fill the deepest buckets and a part
+//! of one that may be full of farther nodes that came first. Of the nodes of IPFS, 61 % knew all of their 20 nearest in
+//! 2022.
 //!
 //! The paper keeps "all valid contacts in a subtree of size at least k nodes" and splits further buckets for it
-//! (section 2.4); S/Kademlia keeps a list of siblings beside the buckets. Here it is one rule at the door. A contact
-//! that is one of the [`neighbourhood`](super::TableConfig::neighbourhood) nearest of all in the table is a
-//! *neighbour*. A newcomer that would be one enters even if its bucket is full:
+//! (section 2.4); S/Kademlia keeps a list of siblings beside the buckets. Here, a contact that is one of the
+//! [`neighbourhood`](super::TableConfig::neighbourhood) nearest in the table is a *neighbour*, and a new neighbour
+//! enters even if its bucket is full:
 //!
-//! - It takes the place of the contact of its bucket that is farthest from the own id and no neighbour; of one that
-//!   failed lately, if there is one. That one waits for the next place.
-//! - Where all of the bucket are neighbours, the bucket grows. It then has neighbours only, so no bucket is larger than
-//!   its configured size or the neighbourhood, whichever is larger. With the defaults, both are k, none ever grows.
+//! - It replaces the farthest contact of the bucket that is no neighbour, preferably one that failed lately.
+//! - If the bucket has neighbours only, it grows. So no bucket is larger than its configured size or the neighbourhood,
+//!   whichever is larger. With the defaults, both are k and no bucket grows.
 //!
-//! What holds at any time: a contact that has answered and was not refused is in the table, unless it has failed or was
-//! removed since, or as many contacts as the neighbourhood counts were nearer at some moment since. So while nobody
-//! leaves, the table has exactly the nearest of all that ever answered. When a neighbour leaves, the one that moves up
-//! may be unknown until it asks us or a refresh finds it; a neighbourhood somewhat larger than k knows it already.
-//!
-//! Puzzle and groups are asked for before this rule: nearness buys no way around them.
+//! While no node leaves, the table has exactly the nearest of all nodes that ever answered. When a neighbour leaves,
+//! the next nearest node may be unknown until it sends a request or a refresh finds it; a neighbourhood larger than k
+//! has it already. The limits of address groups and the puzzle apply to neighbours too.
 
 use super::RoutingTable;
 use crate::{Address, Distance, NodeId};
@@ -32,9 +28,8 @@ impl<A: Address> RoutingTable<A> {
         self.in_nearer_buckets(index) < neighbourhood && self.nearer(index, self.distance(id)) < neighbourhood
     }
 
-    /// The place in its bucket that a newcomer takes that will be a neighbour; `None` if all who are there are
-    /// neighbours, even beside the newcomer.
-    pub(super) fn displaced_by(&self, index: u32, newcomer: NodeId) -> Option<usize> {
+    /// The place in its bucket that a new neighbour takes; `None` if all contacts there remain neighbours.
+    pub(super) fn replaced_by_neighbour(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         let newcomer = self.distance(newcomer);
         let farthest = |flagged: bool| {
             let places = self.live.bucket(index).iter().enumerate();

@@ -1,36 +1,33 @@
-//! Spread: a far bucket holds contacts from all over its part of the space.
+//! Spread: a far bucket has contacts from all over its part of the key space.
 //!
-//! What a far bucket is worth to a lookup is how near to any target its nearest contact is. Among k random ids of its
-//! half, quarter or eighth of the space that is `m_k` bits on average beyond the one that the bucket itself stands for
-//! (4.7 for 20). But buckets are not filled with random ids. A joining node fills a bucket by looking up one point of
-//! it, and finds the nodes nearest to that point: a cluster, of which twenty are worth little more than one. Measured
-//! by the simulator's `hop-law`, buckets of 20 so filled had contacts in 3 of 16 regions, and a lookup among 10,000
-//! nodes took 3.1 hops in the place of 2.5.
+//! The use of a far bucket to a lookup is how near its nearest contact is to the target. Among k random ids of a part
+//! of the key space that is `m_k` bits on average beyond those of the bucket itself (4.7 for k = 20). But a joining
+//! node fills a bucket by looking up one random point, which finds twenty nodes close together that are worth little
+//! more than one. In simulations (`hop-law`) such buckets had contacts in 3 of 16 regions, and a lookup among 10,000
+//! nodes took 3.1 hops instead of 2.5.
 //!
-//! So a bucket is cut into *regions*, by the bits of the distance that follow the bucket's own: as many regions as
-//! there are places, rounded down to a power of two. A newcomer from a region that has nobody takes the place of a
-//! contact from a region that has several. Newcomers are those who ask us and those whom lookups meet, from anywhere,
-//! so buckets spread while the network is used. The rule comes to rest: each step fills a region and empties none.
+//! So a bucket is divided into *regions*, by the bits of the distance that follow the bucket's own: as many as it has
+//! places, rounded down to a power of two. A contact from a region without contacts replaces one from a region that has
+//! several. Such contacts appear while the network is used, and each replacement fills a region and empties none.
 //!
-//! # What stops it
+//! # Limits
 //!
-//! Somebody who picks ids for regions that nobody stands in gets in without waiting for a place to fall free. So the
-//! rule is bound as proximity is (`proximity.rs`), and the two share one budget: only places that are not tenured are
-//! taken, at most [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and newcomers by this rule get
-//! no tenure. Nor does it ever take the place of a contact that stands alone in its region, so in a bucket that is
-//! spread already it does nothing. Of those who crowd, one that failed lately makes room first, then the slowest; where
-//! none was measured one of the largest crowd, and of these the one that answered last, so who shows up often is not
-//! helped. Address groups are asked for before, and the neighbourhood with its surroundings is left alone.
+//! An attacker who chooses ids for empty regions enters without waiting for a free place. So this rule has the limits
+//! of `proximity.rs` and shares its budget: it replaces only contacts that are not protected, at most
+//! [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and its contacts are not protected. In a
+//! bucket that is spread it replaces none. It replaces contacts that failed lately first, then the slowest, then those
+//! of the region with the most contacts, and of these the last that answered, so that frequent requests are no
+//! advantage. Limits of address groups apply before, and the neighbourhood is not changed.
 
-use super::{Known, RoutingTable};
+use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};
 
-/// A bucket has at most 2^6 regions: wide ones of more than 64 places gain little by being told apart more finely.
+/// A bucket has at most 2^6 regions: wide buckets of more than 64 places gain little from more.
 const MOST_REGION_BITS: u32 = 6;
 
 impl<A: Address> RoutingTable<A> {
-    /// The place in its full bucket that a newcomer takes because it stands where nobody of the bucket does.
-    pub(super) fn crowded_by(&self, index: u32, newcomer: NodeId) -> Option<usize> {
+    /// The place in its full bucket that a new contact takes because its region has no contacts.
+    pub(super) fn replaced_by_gap_filler(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         if !self.config.spread || !self.is_far(index) {
             return None;
         }
@@ -40,14 +37,14 @@ impl<A: Address> RoutingTable<A> {
         }
         let is_open = self.is_open(index);
         let open = self.live.bucket(index).iter().enumerate();
-        let crowd = |known: &Known<A>| counts[self.region(index, known.contact.id)];
+        let crowd = |known: &TableEntry<A>| counts[self.region(index, known.contact.id)];
         open.filter(|(_, known)| is_open(known) && crowd(known) > 1)
             .max_by_key(|&(place, known)| (known.failures() > 0, known.rtt(), crowd(known), place))
             .map(|(place, _)| place)
     }
 
-    /// Whether a region would be left with nobody if a newcomer took the place of this contact.
-    pub(super) fn leaves_a_gap(&self, index: u32, known: &Known<A>, newcomer: NodeId) -> bool {
+    /// Whether a region would lose its only contact if a new one replaced this contact.
+    pub(super) fn leaves_a_gap(&self, index: u32, known: &TableEntry<A>, newcomer: NodeId) -> bool {
         if !self.config.spread {
             return false;
         }
@@ -70,7 +67,7 @@ impl<A: Address> RoutingTable<A> {
     }
 }
 
-/// So many bits of a distance from this one on; zeros beyond the last.
+/// `count` bits of a distance, beginning with bit `from`; zeros beyond the last.
 fn bits(distance: Distance, from: u32, count: u32) -> usize {
     (from..from + count).fold(0, |bits, index| {
         bits << 1 | usize::from(index < crate::ID_BITS && distance.bit(index))

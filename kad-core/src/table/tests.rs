@@ -43,7 +43,7 @@ fn table_of(k: usize) -> RoutingTable<Street> {
 fn full(k: u64) -> RoutingTable<Street> {
     let mut table = table_of(k as usize);
     for n in 0..k {
-        assert_eq!(table.answered(at(n), &far(n), None), Admission::Added);
+        assert_eq!(table.answered(at(n), &far(n), None), InsertResult::Added);
     }
     table
 }
@@ -56,21 +56,21 @@ fn ids(table: &RoutingTable<Street>) -> Vec<u64> {
 }
 
 #[test]
-fn a_failure_at_an_address_from_hearsay_counts_against_nobody() {
+fn a_failure_at_an_unverified_address_counts_against_no_contact() {
     let mut table = full(2);
     assert_eq!(
         table.answered(at(9), &far(2), None),
-        Admission::Waiting { probe: Some(far(0)) }
+        InsertResult::Waiting { probe: Some(far(0)) }
     );
     for n in [0, 2] {
         let lie = Contact::new(far(n).id, Street(99));
-        assert_eq!(table.failed(Instant::ZERO, &lie), Removal::Unknown);
-        assert_eq!(table.failed(Instant::ZERO, &lie), Removal::Unknown);
+        assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
+        assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
     }
     let promoted = Some(far(2));
     assert_eq!(
         table.remove(Instant::ZERO, far(0).id),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
 }
 
@@ -82,7 +82,7 @@ fn placed(n: u64, wide: u32, narrow: u32) -> Contact<Street> {
 #[test]
 fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
     let mut table = table_of(20);
-    let refused = Admission::Refused(Refusal::Diversity);
+    let refused = InsertResult::Refused(RejectReason::Diversity);
     for (n, wide, narrow, takes) in [
         (0, 1, 1, true),
         (1, 1, 1, true),
@@ -95,7 +95,11 @@ fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
     ] {
         let contact = placed(n, wide, narrow);
         assert_eq!(table.wants(&contact), takes, "contact {n}");
-        let expected = if takes { Admission::Added } else { refused.clone() };
+        let expected = if takes {
+            InsertResult::Added
+        } else {
+            refused.clone()
+        };
         assert_eq!(table.answered(at(n), &contact, None), expected, "contact {n}");
     }
 }
@@ -106,22 +110,28 @@ fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
     for (n, narrow) in [(0, 1), (1, 1), (2, 2)] {
         assert_eq!(
             table.answered(at(n), &placed(n, 1, narrow), None),
-            Admission::Added
+            InsertResult::Added
         );
     }
     let moved = placed(2, 1, 1);
     assert!(!table.wants(&moved));
     assert_eq!(
         table.answered(at(9), &moved, None),
-        Admission::Refused(Refusal::Diversity)
+        InsertResult::Refused(RejectReason::Diversity)
     );
     assert_eq!(
         table.get(moved.id).map(|entry| *entry.contact),
         Some(placed(2, 1, 2))
     );
     // Within its own group it may move.
-    assert_eq!(table.answered(at(9), &placed(0, 1, 1), None), Admission::Updated);
-    assert_eq!(table.answered(at(9), &placed(2, 1, 3), None), Admission::Updated);
+    assert_eq!(
+        table.answered(at(9), &placed(0, 1, 1), None),
+        InsertResult::Updated
+    );
+    assert_eq!(
+        table.answered(at(9), &placed(2, 1, 3), None),
+        InsertResult::Updated
+    );
 }
 
 #[test]
@@ -131,7 +141,7 @@ fn a_full_bucket_keeps_its_old_live_contacts() {
         let probe = Some(far(0));
         assert_eq!(
             table.answered(at(newcomer), &far(newcomer), None),
-            Admission::Waiting { probe }
+            InsertResult::Waiting { probe }
         );
     }
     assert_eq!(ids(&table), [0, 1, 2]);
@@ -145,11 +155,11 @@ fn two_failures_in_a_row_end_a_place_and_the_freshest_that_waits_takes_it() {
     for waiting in 3..6 {
         let _ = table.answered(at(waiting), &far(waiting), None);
     }
-    assert_eq!(table.failed(Instant::ZERO, &far(1)), Removal::Kept);
+    assert_eq!(table.failed(Instant::ZERO, &far(1)), RemoveResult::Kept);
     let promoted = Some(far(5));
     assert_eq!(
         table.failed(Instant::ZERO, &far(1)),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
     assert_eq!(ids(&table), [0, 2, 5]);
 }
@@ -158,7 +168,7 @@ fn two_failures_in_a_row_end_a_place_and_the_freshest_that_waits_takes_it() {
 fn no_number_of_failures_is_beyond_counting() {
     let mut table = full(2);
     table.config.failures = u8::MAX;
-    let failed = (1..200).find(|_| table.failed(Instant::ZERO, &far(0)) != Removal::Kept);
+    let failed = (1..200).find(|_| table.failed(Instant::ZERO, &far(0)) != RemoveResult::Kept);
     assert_eq!(failed, Some(127));
 }
 
@@ -166,19 +176,22 @@ fn no_number_of_failures_is_beyond_counting() {
 fn an_answer_clears_the_failures() {
     let mut table = full(2);
     for _ in 0..5 {
-        assert_eq!(table.failed(Instant::ZERO, &far(0)), Removal::Kept);
-        assert_eq!(table.answered(at(9), &far(0), None), Admission::Updated);
+        assert_eq!(table.failed(Instant::ZERO, &far(0)), RemoveResult::Kept);
+        assert_eq!(table.answered(at(9), &far(0), None), InsertResult::Updated);
     }
     assert_eq!(table.len(), 2);
 }
 
 #[test]
-fn whoever_answers_becomes_the_most_recently_seen() {
+fn a_contact_that_answers_becomes_the_most_recently_seen() {
     let mut table = full(3);
     let _ = table.answered(at(5), &far(0), None);
     assert_eq!(ids(&table), [1, 2, 0]);
     let probe = Some(far(1));
-    assert_eq!(table.answered(at(6), &far(7), None), Admission::Waiting { probe });
+    assert_eq!(
+        table.answered(at(6), &far(7), None),
+        InsertResult::Waiting { probe }
+    );
 }
 
 #[test]
@@ -187,7 +200,7 @@ fn a_contact_seen_this_very_moment_is_not_probed() {
     let _ = table.answered(at(5), &far(0), None);
     assert_eq!(
         table.answered(at(5), &far(1), None),
-        Admission::Waiting { probe: None }
+        InsertResult::Waiting { probe: None }
     );
 }
 
@@ -198,9 +211,9 @@ fn the_own_id_is_refused() {
     assert!(!table.wants(&own));
     assert_eq!(
         table.answered(at(1), &own, None),
-        Admission::Refused(Refusal::Own)
+        InsertResult::Refused(RejectReason::Own)
     );
-    assert_eq!(table.failed(Instant::ZERO, &own), Removal::Unknown);
+    assert_eq!(table.failed(Instant::ZERO, &own), RemoveResult::Unknown);
 }
 
 #[test]
@@ -209,7 +222,7 @@ fn an_id_without_its_work_is_refused() {
     for n in 0..100 {
         let worked = far(n).id.puzzle_bits() >= 4;
         let admitted = table.answered(at(n), &far(n), None);
-        assert_eq!(admitted == Admission::Refused(Refusal::Puzzle), !worked);
+        assert_eq!(admitted == InsertResult::Refused(RejectReason::Puzzle), !worked);
     }
     assert!(!table.is_empty() && table.len() < 30);
 }
@@ -222,7 +235,7 @@ fn wide_buckets_take_more() {
             let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), Street(1));
             let room = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
             assert_eq!(table.has_room(bucket), room);
-            assert_eq!(table.answered(at(n), &contact, None) == Admission::Added, room);
+            assert_eq!(table.answered(at(n), &contact, None) == InsertResult::Added, room);
         }
     }
     let lens = [0, 1, 2].map(|bucket| (table.bucket_len(bucket), table.bucket_capacity(bucket)));
@@ -244,14 +257,14 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
         let _ = table.answered(at(n.into()), &contact, None);
     }
     assert_eq!((full, table.len()), (Some(65_535), 65_535));
-    // Not even a neighbour enters: in its bucket there is nobody to make room.
+    // Not even a neighbour enters: its bucket has no contact that can be evicted.
     let near = Contact::new(NodeId::from_limbs([0, 0, 0, 1 << 34]), Street(1));
     assert!(matches!(
         table.answered(at(1 << 20), &near, None),
-        Admission::Waiting { .. }
+        InsertResult::Waiting { .. }
     ));
     let _ = table.remove(Instant::ZERO, far(0).id);
-    assert_eq!(table.answered(at(1 << 20), &near, None), Admission::Added);
+    assert_eq!(table.answered(at(1 << 20), &near, None), InsertResult::Added);
 }
 
 #[test]
@@ -271,7 +284,7 @@ fn round_trips_are_smoothed_and_forgotten_with_the_address() {
 }
 
 #[test]
-fn who_waited_for_too_long_answers_before_it_takes_a_place() {
+fn a_stale_replacement_must_answer_before_it_is_promoted() {
     let mut table = full(3);
     table.config.neighbourhood = 0;
     for waiting in 3..6 {
@@ -279,15 +292,15 @@ fn who_waited_for_too_long_answers_before_it_takes_a_place() {
     }
     // Of those that wait the freshest was heard of at 5.
     let promoted = None;
-    assert_eq!(table.remove(at(6), far(0).id), Removal::Removed { promoted });
+    assert_eq!(table.remove(at(6), far(0).id), RemoveResult::Removed { promoted });
     assert_eq!(ids(&table), [1, 2]);
     assert_eq!(table.candidate(far(0).id), Some(&far(5)));
     // It does not answer, so the next one is asked, and does.
-    assert_eq!(table.failed(at(6), &far(5)), Removal::Unknown);
+    assert_eq!(table.failed(at(6), &far(5)), RemoveResult::Unknown);
     assert_eq!(table.candidate(far(0).id), Some(&far(4)));
-    assert_eq!(table.answered(at(7), &far(4), None), Admission::Added);
+    assert_eq!(table.answered(at(7), &far(4), None), InsertResult::Added);
     assert_eq!(table.candidate(far(0).id), None);
-    // Whoever was heard of lately is believed.
+    // A recently seen replacement needs no check.
     let promoted = Some(far(3));
-    assert_eq!(table.remove(at(3), far(1).id), Removal::Removed { promoted });
+    assert_eq!(table.remove(at(3), far(1).id), RemoveResult::Removed { promoted });
 }

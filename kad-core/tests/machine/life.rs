@@ -4,14 +4,13 @@
 
 use std::sync::{Arc, LazyLock};
 
+use kad_core::contract::Checked;
 use kad_core::{
     Announcement, Command, Config, Contact, Difference, DueRecord, Duration, Failure, FindValue, Fingerprint,
-    Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Output, Parameters,
-    Prefix, QueryId, Read, Record, RecordError, Rejection, ReplicaClass, ReplyId, Request, RequestId,
-    Response, Rules, Segment, StoreEntry, StoreId, StoreReply, UnixTime, Verdict, Want,
+    Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId, NodeId, Now, Outbox, Output,
+    Parameters, Prefix, QueryId, Read, Record, RecordError, Rejection, ReplicaClass, ReplyId, Request,
+    RequestId, Response, Rules, Segment, StoreEntry, StoreId, StoreReply, UnixTime, Verdict, Want,
 };
-
-use super::contract::Checked;
 
 const STEPS: usize = 120;
 
@@ -138,7 +137,7 @@ impl Choices<'_> {
                 contact: self.contact(),
                 target: self.key(),
             },
-            6 => Command::HandOver,
+            6 => Command::HandOff,
             7 => Command::StoreMany {
                 records: (0..[0, 1, 3, 300][self.below(4)])
                     .map(|_| self.record())
@@ -156,7 +155,7 @@ impl Choices<'_> {
             0 => Request::Ping,
             1 => Request::FindNode {
                 target: self.key(),
-                card: self.below(2) == 0,
+                peer_record: self.below(2) == 0,
             },
             2 => Request::FindValue(self.ask()),
             3 => Request::Compare { parts: self.parts() },
@@ -235,7 +234,7 @@ impl Choices<'_> {
             Verdict::Failed,
             Verdict::Refused(RecordError::Expired),
             Verdict::NotNear,
-            Verdict::TooOften,
+            Verdict::RateLimited,
             Verdict::StoresNothing,
         ];
         let many = [1, 1, 1, 0, 2, 100][self.below(6)];
@@ -250,7 +249,7 @@ impl Choices<'_> {
             },
             1 | 2 => Response::Nodes {
                 closer: self.contacts(),
-                card: self.records().pop(),
+                peer_record: self.records().pop(),
             },
             3 => Response::Values {
                 found: self.found(),
@@ -325,11 +324,10 @@ impl Choices<'_> {
             k,
             ..Parameters::default()
         });
-        config.paths = 1 + self.below(3);
+        config.tuning.paths = 1 + self.below(3);
         config.read_only = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
-        config.max_pending_requests = [0, 2, 1024][self.below(3)];
-        config.max_probes = [0, 1, 32][self.below(3)];
+        config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];
         let spans = [
             Duration::from_secs(10),
             Duration::from_secs(3600),
@@ -337,32 +335,30 @@ impl Choices<'_> {
             Duration::ZERO,
         ];
         config.refresh = spans[self.below(4)];
-        config.first_refresh = spans[self.below(4)];
-        config.look_after = spans[self.below(4)];
         config.repair = spans[self.below(4)];
-        config.first_repair = spans[self.below(4)];
         config.republish = spans[self.below(4)];
-        config.lifetime = spans[self.below(4)];
-        config.expire = spans[self.below(3)];
-        config.query_timeout = [
-            Duration::from_secs(60),
-            Duration::from_millis(300),
-            Duration::ZERO,
-        ][self.below(3)];
         config
     }
 }
 
 /// A machine, its clocks, and the ids that its driver has handed out.
 pub(crate) struct Driven {
-    pub(crate) machine: Checked,
+    pub(crate) machine: Checked<u32>,
     pub(crate) now: Now,
     pub(crate) ids: u64,
 }
 
 impl Driven {
     pub(crate) fn feed(&mut self, input: Input<u32>) -> Vec<Output<u32>> {
-        self.machine.handle(self.now, input)
+        let mut out = Outbox::new();
+        self.machine.handle(self.now, input, &mut out);
+        core::iter::from_fn(|| out.pop()).collect()
+    }
+
+    pub(crate) fn query(&mut self, command: Command<u32>) -> Vec<Output<u32>> {
+        let mut out = Outbox::new();
+        self.machine.query(self.now, command, &mut out);
+        core::iter::from_fn(|| out.pop()).collect()
     }
 
     pub(crate) fn next_id(&mut self) -> u64 {
@@ -373,11 +369,8 @@ impl Driven {
     fn step(&mut self, choices: &mut Choices<'_>) {
         let input = match choices.below(13) {
             0 | 1 => {
-                let query = QueryId(self.next_id());
-                Input::Command {
-                    query,
-                    command: choices.command(),
-                }
+                self.query(choices.command());
+                return;
             }
             2 => {
                 let running: Vec<_> = self.machine.running().iter().copied().collect();
@@ -388,6 +381,7 @@ impl Driven {
             }
             3 | 4 => Input::Request {
                 from: choices.contact(),
+                authenticated: true,
                 read_only: choices.below(5) == 0,
                 reply_to: ReplyId(self.next_id()),
                 request: choices.request(),
@@ -454,7 +448,7 @@ impl Driven {
         self.feed(input);
     }
 
-    /// Nobody answers any more: everything must end by itself.
+    /// No peer answers any more: everything must end by itself.
     fn rest(&mut self) {
         for _ in 0..MAX_STEPS_TO_REST {
             let storing = self.machine.storing().next();
@@ -495,7 +489,7 @@ pub(crate) fn live(bytes: &[u8]) -> (u64, usize) {
     };
     let (config, local) = (Arc::new(choices.config()), choices.id());
     let mut driven = Driven {
-        machine: Checked::new(local, config, 7, now),
+        machine: Checked::new(local, config, 7, now).with_arbitrary_replies(),
         now,
         ids: 0,
     };

@@ -1,17 +1,15 @@
-//! One machine under arbitrary inputs. [`life`] has the inputs, and [`contract`] judges what comes of them.
+//! One machine under arbitrary inputs. [`life`] has the inputs, and [`Checked`] judges what comes of them.
 
-#[path = "../network/contract.rs"]
-mod contract;
 mod life;
 
 use std::sync::Arc;
 
+use kad_core::contract::Checked;
 use kad_core::{
     Command, Config, Contact, Duration, Event, Failure, Found, Input, Instant, Key, Kind, NodeId, Now,
-    Output, QueryId, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
+    Output, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
 };
 
-use self::contract::Checked;
 use self::life::{Driven, RECORDS, live};
 
 const CASES: u64 = 10_000;
@@ -58,13 +56,11 @@ fn the_clock_may_stand_at_the_end_of_time() {
     let contacts = (1..90)
         .map(|n| Contact::new(NodeId::from_limbs([0, 0, 0, n]), 1))
         .collect();
-    driven.feed(Input::Command {
-        query: QueryId(1),
-        command: Command::Bootstrap { contacts },
-    });
+    driven.query(Command::Bootstrap { contacts });
     driven.feed(Input::Timeout);
     assert_eq!(driven.machine.machine().poll_timeout(), None);
-    driven.feed(Input::Cancel { query: QueryId(1) });
+    let query = *driven.machine.running().first().expect("it has not ended");
+    driven.feed(Input::Cancel { query });
     assert!(driven.machine.asked().is_empty());
 }
 
@@ -92,11 +88,12 @@ fn member(n: u32) -> Contact<u32> {
     Contact::new(NodeId::from_limbs([1 << (62 + n % 2), n.into(), 0, 0]), n)
 }
 
-/// Somebody asks something, so the machine learns of it.
+/// A peer sends a request, so the state machine learns of it.
 fn knock(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     driven.feed(Input::Request {
         from,
+        authenticated: true,
         read_only: false,
         reply_to,
         request,
@@ -134,7 +131,7 @@ fn pings(outputs: &[Output<u32>]) -> usize {
 #[test]
 fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
     let refresh = Config::default().refresh;
-    // All were heard of within a moment, and nobody has anything else to ask them.
+    // All contacts were seen at almost the same time, and no other requests go to them.
     let mut driven = who_knows(400);
     let (mut longest, mut most) = (Duration::ZERO, 0);
     while driven.now.monotonic < Instant::ZERO + 24 * refresh {
@@ -151,7 +148,7 @@ fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
 }
 
 #[test]
-fn those_that_cannot_be_asked_hold_up_nobody_and_are_asked_again() {
+fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
     let refresh = Config::default().refresh;
     let mut driven = who_knows(200);
     let is_mute = |n: u32| n.is_multiple_of(5);
@@ -168,7 +165,7 @@ fn those_that_cannot_be_asked_hold_up_nobody_and_are_asked_again() {
         let longest = heard.map(|(_, silent)| silent).max().expect("nobody left");
         assert!(longest < refresh, "{longest:?}");
     }
-    // A question that does not leave this node says nothing of whom it was for. All are asked once, and of those that
+    // A request that does not leave this node says nothing about its recipient. All are asked once, and of those that
     // are left some four times in an interval.
     assert_eq!(driven.machine.machine().table().len(), 200);
     assert!((40 + 6 * 4 * 8..1000).contains(&asked), "{asked} questions");
@@ -198,7 +195,7 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
 }
 
 #[test]
-fn whoever_says_nothing_is_asked_twice_and_is_gone_after_a_refresh() {
+fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
     let refresh = Config::default().refresh;
     let mut driven = who_knows(30);
     let dead = member(7);
@@ -216,7 +213,7 @@ fn whoever_says_nothing_is_asked_twice_and_is_gone_after_a_refresh() {
 }
 
 #[test]
-fn whoever_knocks_from_another_address_is_asked_at_its_own_all_the_same() {
+fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() {
     let refresh = Config::default().refresh;
     let mut driven = who_knows(30);
     let silent = member(7);
@@ -232,10 +229,10 @@ fn whoever_knocks_from_another_address_is_asked_at_its_own_all_the_same() {
     assert_eq!((table.len(), table.get(silent.id)), (29, None));
 }
 
-/// As when a data directory was copied: the copy begins as a client, and has a connection over which the contact is asked
-/// as well.
+/// As when a data directory was copied: the copy begins as a client, and has a connection over which the contact is
+/// asked as well.
 #[test]
-fn a_client_with_the_key_of_a_contact_takes_nobody_out_of_the_table() {
+fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
     let mut driven = who_knows(30);
     let original = member(7);
     let copy = Contact::new(original.id, 9007);
@@ -243,16 +240,13 @@ fn a_client_with_the_key_of_a_contact_takes_nobody_out_of_the_table() {
         let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
         let mut todo = driven.feed(Input::Request {
             from: copy,
+            authenticated: true,
             read_only: true,
             reply_to,
             request,
         });
-        let query = QueryId(driven.next_id());
         let target = original.id.to_key();
-        todo.extend(driven.feed(Input::Command {
-            query,
-            command: Command::FindNode { target },
-        }));
+        todo.extend(driven.query(Command::FindNode { target }));
         let mut is_looked_for = false;
         while let Some(output) = todo.pop() {
             match output {
@@ -278,12 +272,13 @@ fn a_client_with_the_key_of_a_contact_takes_nobody_out_of_the_table() {
 }
 
 #[test]
-fn a_contact_that_has_moved_and_only_asks_leaves_the_table() {
+fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     let mut driven = who_knows(30);
     let contact = member(7);
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     let _ = driven.feed(Input::Request {
         from: Contact::new(contact.id, 9007),
+        authenticated: true,
         read_only: true,
         reply_to,
         request,
@@ -293,9 +288,9 @@ fn a_contact_that_has_moved_and_only_asks_leaves_the_table() {
 }
 
 #[test]
-fn strangers_who_let_pings_wait_do_not_keep_the_dead_in_the_table() {
+fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
     let mut driven = who_knows(30);
-    let strangers = Config::default().max_probes as u32;
+    let strangers = 32;
     for n in 0..strangers {
         assert_eq!(pings(&knock(&mut driven, member(1000 + n))), 1);
     }
@@ -304,12 +299,8 @@ fn strangers_who_let_pings_wait_do_not_keep_the_dead_in_the_table() {
         0,
         "no limit"
     );
-    let query = QueryId(driven.next_id());
     let target = Key::default();
-    let outputs = driven.feed(Input::Command {
-        query,
-        command: Command::FindNode { target },
-    });
+    let outputs = driven.query(Command::FindNode { target });
     let asked = outputs.iter().find_map(|output| match output {
         Output::Request { id, to, .. } => Some((*id, *to)),
         _ => None,
@@ -346,7 +337,7 @@ fn answer_all(driven: &mut Driven, todo: &mut Vec<Output<u32>>, is_heard: impl F
                     },
                     _ => Response::Nodes {
                         closer: Vec::new(),
-                        card: None,
+                        peer_record: None,
                     },
                 };
                 Input::Response {
@@ -378,22 +369,19 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
     let (old, new) = (RECORDS[1].clone(), RECORDS[2].clone());
     let mut repairs = 0;
     for round in 0..20 {
-        // Two holders, one of which has the older version and never answers when it is told of the newer one.
+        // Two holders, one of which has the older version and never answers when it is sent the newer one.
         let from = Contact::new(NodeId::from_limbs([0, 0, 0, 1 + round % 2]), 1 + round as u32 % 2);
         let request = Request::Ping;
         let reply_to = ReplyId(driven.next_id());
         let mut todo = driven.feed(Input::Request {
             from,
+            authenticated: true,
             read_only: false,
             reply_to,
             request,
         });
-        let query = QueryId(driven.next_id());
         let (key, kind, read) = (old.key(), Kind::Mutable, Read::Quorum(2));
-        todo.extend(driven.feed(Input::Command {
-            query,
-            command: Command::FindValue { key, kind, read },
-        }));
+        todo.extend(driven.query(Command::FindValue { key, kind, read }));
         while let Some(output) = todo.pop() {
             let input = match output {
                 Output::Request { id, to, request } => {

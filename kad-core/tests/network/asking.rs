@@ -7,14 +7,14 @@ use std::sync::Arc;
 use kad_core::table::ClosestScratch;
 use kad_core::{
     Command, Config, Contact, Duration, Event, Failure, Input, Kademlia, Key, NodeId, Now, Outbox, Outcome,
-    Output, QueryError, QueryId, Rejection, RequestId, Response,
+    Output, QueryError, Rejection, RequestId, Response,
 };
 
 use crate::simulation::Simulation;
 
 fn told(world: &mut Simulation, asker: u32, contact: Contact<u32>, target: Key) -> Vec<Contact<u32>> {
     let (outcome, effort) = world.ask(asker, Command::Ask { contact, target });
-    let Outcome::Told { closer, took } = outcome else {
+    let Ok(Outcome::Contacts { closer, took }) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!((effort.requests, effort.failures), (1, 0));
@@ -23,7 +23,7 @@ fn told(world: &mut Simulation, asker: u32, contact: Contact<u32>, target: Key) 
 }
 
 #[test]
-fn the_contact_that_is_asked_tells_the_nearest_of_its_table_and_nobody_else_is_asked() {
+fn only_the_given_contact_is_asked_and_it_returns_the_nearest_of_its_table() {
     let mut world = Simulation::joined(201, 80, &Config::default());
     for round in 0..40 {
         let (asker, asked) = (round, 79 - round);
@@ -39,7 +39,7 @@ fn the_contact_that_is_asked_tells_the_nearest_of_its_table_and_nobody_else_is_a
         let mut nearest = told(&mut world, asker, contact, target);
         nearest.sort_by_key(|known| known.id.distance(target));
         assert_eq!(nearest, expected);
-        // As whoever answers, it is in the table now, with its round trip, unless its bucket was full.
+        // Like any peer that answers, it is in the table now, with its round trip, unless its bucket was full.
         let table = world.nodes[asker as usize].machine.machine().table();
         let bucket = contact.id.distance(world.id(asker).to_key()).leading_zeros();
         let entry = table.get(contact.id);
@@ -93,12 +93,12 @@ fn a_question_to_the_dead_ends_unanswered_and_one_to_itself_is_not_asked() {
     for contact in [world.contact(4), world.contact(5), stranger] {
         let target = world.dice.key();
         let (outcome, effort) = world.ask(1, Command::Ask { contact, target });
-        assert_eq!(outcome, Outcome::Failed(QueryError::Unanswered));
+        assert_eq!(outcome, Err(QueryError::Unanswered));
         assert_eq!((effort.requests, effort.failures), (1, 1));
     }
     let (contact, target) = (world.contact(1), world.dice.key());
     let (outcome, effort) = world.ask(1, Command::Ask { contact, target });
-    assert_eq!(outcome, Outcome::Failed(QueryError::NotAsked));
+    assert_eq!(outcome, Err(QueryError::NotAsked));
     assert_eq!(effort.requests, 0);
 }
 
@@ -122,14 +122,8 @@ impl Asker {
         let address = SocketAddr::from((host, 4000 + self.asked as u16));
         let contact = Contact::new(NodeId::from_limbs([self.asked, 0, 0, 1]), address);
         let target = Key::default();
-        self.machine.handle(
-            Now::default(),
-            Input::Command {
-                query: QueryId(self.asked),
-                command: Command::Ask { contact, target },
-            },
-            &mut self.out,
-        );
+        self.machine
+            .query(Now::default(), Command::Ask { contact, target }, &mut self.out);
         self.out.iter().find_map(|output| match output {
             Output::Request { id, .. } => Some(*id),
             _ => None,
@@ -137,7 +131,10 @@ impl Asker {
     }
 
     /// What the last question came to, after an input if there is one.
-    fn outcome(&mut self, input: Option<Input<SocketAddr>>) -> Option<Outcome<SocketAddr>> {
+    fn outcome(
+        &mut self,
+        input: Option<Input<SocketAddr>>,
+    ) -> Option<Result<Outcome<SocketAddr>, QueryError>> {
         if let Some(input) = input {
             self.machine.handle(Now::default(), input, &mut self.out);
         }
@@ -152,7 +149,7 @@ impl Asker {
 }
 
 #[test]
-fn who_is_there_and_does_not_tell_is_told_from_who_is_silent() {
+fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
     let rejected = |reason| Response::Rejected(reason);
     let (unix, observed) = (Now::default().unix, SocketAddr::from(([10, 0, 0, 1], 1)));
     let refused = [
@@ -162,7 +159,7 @@ fn who_is_there_and_does_not_tell_is_told_from_who_is_silent() {
         Response::Pong { unix, observed },
     ];
     let mut asker = Asker::new();
-    let failed = |error| Some(Outcome::Failed(error));
+    let failed = |error| Some(Err(error));
     for response in refused {
         let id = asker
             .ask([10, 0, 0, 1])
@@ -187,7 +184,7 @@ fn who_is_there_and_does_not_tell_is_told_from_who_is_silent() {
 }
 
 #[test]
-fn questions_to_one_host_are_rationed_like_every_dial_on_hearsay() {
+fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
     let mut asker = Asker::new();
     let victim = [198, 18, 0, 1];
     let mut ids = Vec::new();
@@ -196,12 +193,12 @@ fn questions_to_one_host_are_rationed_like_every_dial_on_hearsay() {
         assert_eq!(asker.outcome(None), None);
     }
     assert_eq!(asker.ask(victim), None);
-    assert_eq!(asker.outcome(None), Some(Outcome::Failed(QueryError::NotAsked)));
-    assert_eq!(asker.machine.stats().rationed, 1);
+    assert_eq!(asker.outcome(None), Some(Err(QueryError::NotAsked)));
+    assert_eq!(asker.machine.stats().dials_limited, 1);
     // One that answered has proven its address, and makes room.
     let response = Response::Nodes {
         closer: Vec::new(),
-        card: None,
+        peer_record: None,
     };
     let rtt = Some(Duration::from_millis(3));
     let told = asker.outcome(Some(Input::Response {
@@ -210,6 +207,6 @@ fn questions_to_one_host_are_rationed_like_every_dial_on_hearsay() {
         rtt,
     }));
     let (closer, took) = (Vec::new(), Duration::from_millis(3));
-    assert_eq!(told, Some(Outcome::Told { closer, took }));
+    assert_eq!(told, Some(Ok(Outcome::Contacts { closer, took })));
     assert!(asker.ask(victim).is_some());
 }

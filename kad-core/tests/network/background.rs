@@ -67,7 +67,7 @@ fn large_records_that_all_holders_lack_are_republished_for_little_more_than_thei
 #[test]
 fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     let mut config = Config::default();
-    config.max_pending_requests = 16;
+    config.tuning.max_pending_requests = 16;
     let mut world = Simulation::joined(802, 30, &config);
     let kept = immutable(b"kept", world.unix(), DAY);
     put(&mut world, 5, &kept, true);
@@ -191,7 +191,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     world.nodes[slow as usize].remote = Duration::from_secs(3);
     let command = Command::StoreMany { records, keep: false };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
-    let (Outcome::StoredMany { placements }, effort) = world.ask(writer, command) else {
+    let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(writer, command) else {
         panic!("nothing was stored");
     };
     for placement in placements.iter().filter(|placement| !placement.alone) {
@@ -209,7 +209,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records = (0..20).map(value).collect();
         let (outcome, effort) = world.ask(9, Command::StoreMany { records, keep: false });
-        let Outcome::StoredMany { placements } = outcome else {
+        let Ok(Outcome::StoredMany { placements }) = outcome else {
             panic!("nothing was stored");
         };
         for placement in placements.iter().filter(|placement| !placement.alone) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Duration, Effort, Key, MAX_BULK, Outcome, Placement, Prefix, Record, Source, StoreOp,
-    Verdict,
+    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Outcome, Placement, Prefix,
+    QueryStats, Record, Source, StoreOp, Verdict,
 };
 
 use crate::records::{DAY, holds, immutable, put, version};
@@ -26,7 +26,7 @@ fn put_many(
     node: u32,
     records: &[Record],
     keep: bool,
-) -> (Vec<Placement<u32>>, Vec<Effort>) {
+) -> (Vec<Placement<u32>>, Vec<QueryStats>) {
     let mut regions: BTreeMap<Prefix, Vec<usize>> = BTreeMap::new();
     for (place, record) in records.iter().enumerate() {
         regions
@@ -39,7 +39,7 @@ fn put_many(
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&place| records[place].clone()).collect();
             let command = Command::StoreMany { records, keep };
-            let (Outcome::StoredMany { placements }, effort) = world.ask(node, command) else {
+            let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
                 panic!("nothing was stored");
             };
             assert_eq!(placements.len(), places.len());
@@ -85,7 +85,7 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     for (here, there) in copies {
         assert!(there == 20 && here >= 19, "{here} of {there} copies");
     }
-    // By chance the nearest to a few keys look like a crowd.
+    // By chance the nearest to a few keys look like a Sybil cluster.
     let alone = placements.iter().filter(|placement| placement.alone).count();
     assert!(alone <= 12, "{alone} want lookups of their own");
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
@@ -103,7 +103,7 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
 }
 
 #[test]
-fn the_dead_among_the_holders_are_made_up_for_and_the_living_are_told_by_name() {
+fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
     let mut world = Simulation::joined(602, 100, &Config::default());
     world.run_for(Duration::from_secs(60));
     (0..100)
@@ -140,7 +140,7 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     }
     let dying: Vec<u32> = world.living().filter(|node| node % 8 == 3).collect();
     dying.into_iter().for_each(|node| world.kill(node));
-    let (Outcome::StoredMany { placements }, effort) = world.wait(query) else {
+    let (Ok(Outcome::StoredMany { placements }), effort) = world.wait(query) else {
         panic!("nothing was stored");
     };
     assert!(effort.took < Duration::from_secs(2), "{effort:?}");
@@ -171,7 +171,7 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
             keep,
             enough: 5,
         };
-        let Outcome::Stored { holders, kept, .. } = world.ask(7, command).0 else {
+        let Ok(Outcome::Stored { holders, kept, .. }) = world.ask(7, command).0 else {
             panic!("nothing was stored");
         };
         assert!(holders.len() >= 5);
@@ -267,7 +267,7 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
         records: records.clone(),
         keep: false,
     };
-    let (Outcome::StoredMany { placements }, effort) = world.ask(7, command) else {
+    let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
         panic!("nothing was stored");
     };
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
@@ -295,7 +295,7 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
     let placed: Vec<_> = records.iter().zip(&placements).filter(sent).collect();
     let copies: usize = placed.iter().map(|(record, _)| well_placed(&world, record)).sum();
-    // Some look like a crowd, as far as the node can tell.
+    // To this node, some look like a Sybil cluster.
     assert!(
         placed.len() >= 280 && copies * 100 >= placed.len() * 1950,
         "{copies} copies of {}",
@@ -327,7 +327,7 @@ fn a_sweep_in_a_network_that_has_grown_since_reaches_all_holders() {
         sender: None,
     };
     world.nodes[3].shelf.carry_out(op, now);
-    // What is due is looked for once a minute, and what crowds are taken for takes some lookups after that.
+    // Due records are checked once a minute, and apparent Sybil clusters need some more lookups after that.
     world.run_for(Duration::from_secs(240));
     let copies: usize = records.iter().map(|record| well_placed(&world, record)).sum();
     let stats = world.nodes[3].machine.machine().stats();
@@ -348,7 +348,7 @@ fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once(
     };
     let (outcome, _) = world.ask(0, command);
     let placements = Vec::new();
-    assert_eq!(outcome, Outcome::StoredMany { placements });
+    assert_eq!(outcome, Ok(Outcome::StoredMany { placements }));
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
     let mut world = Simulation::joined(607, 60, &Config::default());
     let records = values(&world, 200);
     let command = Command::StoreMany { records, keep: false };
-    let query = world.command(7, command);
+    let (_, query) = world.command(7, command);
     let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.shelf.len()).sum() };
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
@@ -400,33 +400,33 @@ fn a_record_that_some_refuse_for_good_is_stored_again_no_more_often_than_others(
 }
 
 #[test]
-fn a_record_that_nobody_takes_is_offered_again_every_few_hours() {
+fn a_record_that_no_peer_accepts_is_offered_again_every_few_hours() {
     let all: Vec<u32> = (0..10).filter(|&node| node != 7).collect();
     let times = repetitions(612, &all, &Config::default(), true);
     assert!((7..=10).contains(&times), "{times} times a day");
 }
 
 #[test]
-fn what_is_kept_in_bulk_and_nobody_took_is_soon_stored_however_the_bulk_ended() {
+fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended() {
     let records_of = |world: &Simulation| values(world, 200);
     let keep = |world: &mut Simulation, records: &[Record]| {
         let records = records.to_vec();
         world.command(7, Command::StoreMany { records, keep: true })
     };
-    // Nobody is there any more.
+    // No peer is left.
     let mut world = Simulation::joined(613, 40, &Config::default());
     (0..40)
         .filter(|&node| node != 7)
         .for_each(|node| world.kill(node));
     let records = records_of(&world);
     let query = keep(&mut world, &records);
-    world.wait(query);
+    let _ = world.wait(query);
     assert_eq!(soon_due(&world, 7, &records), 200);
 
-    // Somebody gives up waiting for it.
+    // The caller stops waiting for it.
     let mut world = Simulation::joined(614, 40, &Config::default());
     let records = records_of(&world);
-    let query = keep(&mut world, &records);
+    let (_, query) = keep(&mut world, &records);
     while soon_due(&world, 7, &records) < 200 {
         world.run_for(Duration::from_millis(1));
         assert!(!world.nodes[7].machine.running().is_empty());
@@ -439,7 +439,7 @@ fn what_is_kept_in_bulk_and_nobody_took_is_soon_stored_however_the_bulk_ended() 
 }
 
 #[test]
-fn who_keeps_many_older_versions_catches_up_with_a_few_at_a_time() {
+fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
     let mut world = Simulation::joined(615, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     let now = world.unix();
@@ -472,7 +472,7 @@ fn who_keeps_many_older_versions_catches_up_with_a_few_at_a_time() {
         first = if step == 11_999 { newest(&world) } else { first };
     }
     // Besides, a bucket may be refreshed and what others own compared.
-    let limit = Config::default().max_replications;
+    let limit = MAX_REPUBLISHED_REGIONS;
     assert!(most <= limit + 2, "{most} queries at once");
     assert!((limit..40).contains(&first), "{first} by the first sweeps");
     world.run_for(Duration::from_secs(3 * 3600));

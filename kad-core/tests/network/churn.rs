@@ -6,14 +6,14 @@ use kad_core::{Command, Config, Duration, Event, Outcome};
 
 use crate::simulation::Simulation;
 
-/// Who was found of the true k nearest. The ten nearest must all be there. Whoever is asked tells of the dead too, in
-/// the place of somebody at the edge of the region, so of the other ten a few may be missing.
+/// Which of the true k nearest were found. The ten nearest must all be there. Responses also list dead nodes, which
+/// displace nodes at the edge of the region, so a few of the other ten may be missing.
 fn found_of_nearest(world: &mut Simulation, asker: u32) -> (usize, Duration) {
     let target = world.dice.key();
     let nearest = world.nearest(target).into_iter();
     let truth: Vec<u32> = nearest.filter(|&node| node != asker).take(20).collect();
     let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-    let Outcome::Closest(closest) = outcome else {
+    let Ok(Outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -61,7 +61,7 @@ fn tables_lose_the_dead() {
 }
 
 #[test]
-fn the_last_survivor_is_told_that_it_is_alone() {
+fn the_last_survivor_reports_that_it_is_alone() {
     let mut world = Simulation::joined(103, 12, &Config::default());
     (1..12).for_each(|node| world.kill(node));
     world.run_for(Duration::from_secs(3 * 3600));
@@ -73,7 +73,7 @@ fn the_last_survivor_is_told_that_it_is_alone() {
 }
 
 #[test]
-fn refresh_fills_the_buckets_of_those_who_came_first() {
+fn refresh_fills_the_buckets_of_the_earliest_nodes() {
     let mut world = Simulation::joined(104, 150, &Config::default());
     world.run_for(Duration::from_secs(2 * 3600));
     for node in world.living() {
@@ -85,7 +85,7 @@ fn refresh_fills_the_buckets_of_those_who_came_first() {
                 .filter(|&other| world.id(other).distance(own).leading_zeros() == bucket);
             let full = there.count().min(table.bucket_capacity(bucket));
             let holds = table.bucket_len(bucket);
-            // Where more candidates than places exist the bucket is full; a small one holds nearly everybody.
+            // A bucket with more candidates than slots is full; one with few holds nearly all of them.
             assert!(
                 holds + full / 8 >= full,
                 "node {node}, bucket {bucket}: {holds} of {full}"
@@ -106,7 +106,7 @@ fn half_of_a_network_may_come_and_go() {
             let newcomer = world.add(id, &config);
             let through = world.living().nth(3).expect("most live");
             let contacts = vec![world.contact(through)];
-            world.ask(newcomer, Command::Bootstrap { contacts });
+            let _ = world.ask(newcomer, Command::Bootstrap { contacts });
         }
         world.run_for(Duration::from_secs(1800));
         let asker = world.living().nth(round).expect("most live");
@@ -116,7 +116,7 @@ fn half_of_a_network_may_come_and_go() {
 
 #[test]
 fn one_lookup_of_the_own_id_refreshes_the_whole_neighbourhood() {
-    // Fewer than k: everybody is a neighbour of everybody, in whatever bucket.
+    // With fewer than k nodes, all are neighbours of each other, in any bucket.
     let mut world = Simulation::joined(106, 18, &Config::default());
     world.run_for(Duration::from_secs(3600));
     let refreshes = |world: &Simulation| -> Vec<u64> {
@@ -136,7 +136,7 @@ fn one_lookup_of_the_own_id_refreshes_the_whole_neighbourhood() {
 }
 
 #[test]
-fn a_node_that_has_just_died_holds_up_nobody_who_joins_or_looks_for_another_one() {
+fn a_node_that_has_just_died_delays_neither_joins_nor_lookups_of_other_nodes() {
     const SOON: Duration = Duration::from_millis(150);
     let mut world = Simulation::joined(52, 6, &Config::default());
     world.longest_way = Duration::from_millis(2);
@@ -156,7 +156,7 @@ fn a_node_that_has_just_died_holds_up_nobody_who_joins_or_looks_for_another_one(
     let other = (1..6).find(|&node| node != dead).unwrap();
     let began = world.monotonic();
     let (outcome, _) = world.ask(newcomer, Command::Locate { id: world.id(other) });
-    assert!(matches!(outcome, Outcome::Located { .. }), "{outcome:?}");
+    assert!(matches!(outcome, Ok(Outcome::Located { .. })), "{outcome:?}");
     assert!(world.monotonic().since(began) < SOON);
 }
 

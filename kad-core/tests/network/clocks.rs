@@ -13,7 +13,7 @@ fn offset(world: &Simulation, node: u32) -> Option<i64> {
     world.nodes[node as usize].machine.machine().stats().clock_offset
 }
 
-/// What a node has told of its clock since it was asked last.
+/// What a node has reported about its clock since the last call.
 fn told(world: &mut Simulation, node: u32) -> Vec<Event<u32>> {
     let events = std::mem::take(&mut world.nodes[node as usize].events);
     let is_of_clock = |event: &Event<u32>| matches!(event, Event::ClockOff { .. } | Event::ClockRight);
@@ -29,7 +29,7 @@ fn with_wrong_clock(seed: u64, ahead: i64) -> Simulation {
 }
 
 #[test]
-fn a_clock_that_is_a_quarter_of_an_hour_off_is_told_by_how_much_and_nobody_elses_is() {
+fn only_the_node_whose_clock_is_15_minutes_off_reports_an_offset() {
     for (seed, ahead) in [(701, QUARTER), (702, -QUARTER)] {
         let mut world = with_wrong_clock(seed, ahead);
         let told_of = told(&mut world, 5);
@@ -43,11 +43,11 @@ fn a_clock_that_is_a_quarter_of_an_hour_off_is_told_by_how_much_and_nobody_elses
             assert!((offset - expected).abs() <= 1, "{offset} s of node {node}");
             assert_eq!(told(&mut world, node), []);
         }
-        // Somebody sets it.
+        // The clock is corrected.
         world.nodes[5].clock_offset = 0;
         world.run_for(Duration::from_secs(600));
         assert_eq!(told(&mut world, 5), [Event::ClockRight]);
-        // Clocks are told in whole seconds, so the median is right to one, as above.
+        // Clock readings are sent in whole seconds, so the median is accurate to one second, as above.
         let offset = offset(&world, 5).expect("it knows enough others");
         assert!(offset.abs() <= 1, "{offset} s");
     }
@@ -68,7 +68,7 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
             let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
             let (outcome, _) = world.ask(node, Command::FindValue { key, kind, read });
             assert!(
-                matches!(outcome, Outcome::Found { records, .. } if records.len() == 1),
+                matches!(outcome, Ok(Outcome::Found { records, .. }) if records.len() == 1),
                 "{node}"
             );
         }
@@ -117,7 +117,7 @@ fn a_clock_that_is_years_ahead_for_a_minute_removes_nothing() {
 }
 
 #[test]
-fn a_quarter_of_a_network_that_lies_about_its_clocks_makes_nobody_report() {
+fn a_quarter_of_a_network_that_lies_about_its_clocks_causes_no_report() {
     for (seed, lie) in [(706, 1_000_000), (707, -1_000_000), (708, i64::MAX)] {
         let mut world = Simulation::new(seed);
         let config = Arc::new(Config::default());
@@ -159,7 +159,7 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
 fn a_node_that_slept_while_its_monotonic_clock_stood_still_does_not_take_its_clock_for_wrong() {
     let mut world = Simulation::joined(710, 30, &Config::default());
     world.run_for(Duration::from_secs(2 * 3600));
-    // To everybody it looks as if the others' clocks had gone on and the own monotonic one had not.
+    // To every node it looks as if the clocks of the others had continued and its own monotonic one had stopped.
     world.clock_offset = 8 * 3600;
     for _ in 0..10 {
         world.run_for(Duration::from_secs(30));

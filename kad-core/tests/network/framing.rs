@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kad_core::{
     Address, AddressGroups, Command, Contact, Duration, Event, Failure, Found, Input, Instant, Kademlia, Key,
-    Kind, MAX_HOSTS, NodeId, Now, Outbox, Outcome, Output, QueryId, Read, Record, Request, Response,
-    StoreReply, UnixTime,
+    Kind, MAX_HOSTS, NodeId, Now, Outbox, Outcome, Output, Read, Record, Request, Response, StoreReply,
+    UnixTime,
 };
 
 use crate::records::{DAY, immutable};
@@ -92,7 +92,7 @@ impl World {
         let response = match request {
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: closer(target),
-                card: None,
+                peer_record: None,
             },
             Request::FindValue(ask) => Response::Values {
                 found: holds.then(|| Found::Record(record.clone())).into_iter().collect(),
@@ -120,11 +120,10 @@ impl World {
         let id = self.dice.key().to_node_id();
         let mut client = Kademlia::new(id, Arc::new(config), self.dice.roll(), now);
         let (mut out, mut coming) = (Outbox::new(), BTreeMap::new());
-        let (query, command) = (QueryId(1), Command::Bootstrap { contacts });
-        client.handle(now, Input::Command { query, command }, &mut out);
+        client.query(now, Command::Bootstrap { contacts }, &mut out);
         let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
-        let (query, command) = (QueryId(2), Command::FindValue { key, kind, read });
-        let mut find = Some(Input::Command { query, command });
+        let mut find = Some(Command::FindValue { key, kind, read });
+        let mut read = None;
         loop {
             while let Some(output) = out.pop() {
                 match output {
@@ -144,10 +143,10 @@ impl World {
                         client.handle(now, Input::Store { id, reply }, &mut out);
                     }
                     Output::Event(Event::QueryFinished { query, outcome, .. }) => match find.take() {
-                        Some(find) => client.handle(now, find, &mut out),
-                        None if query == QueryId(2) => {
+                        Some(find) => read = Some(client.query(now, find, &mut out)),
+                        None if Some(query) == read => {
                             let found =
-                                matches!(outcome, Outcome::Found { records, .. } if !records.is_empty());
+                                matches!(outcome, Ok(Outcome::Found { records, .. }) if !records.is_empty());
                             return (found, now.monotonic.since(begin));
                         }
                         None => {}

@@ -1,16 +1,16 @@
-//! A node that knows everybody: its lookups are over in one hop, and survive that many of those it knows are dead.
+//! A node with a full table: its lookups take one hop, and succeed even if many of its contacts are dead.
 
 use std::sync::Arc;
 
 use kad_core::table::DEFAULT_FULL_CONTACTS;
-use kad_core::{Command, Config, Duration, Effort, Outcome};
+use kad_core::{Command, Config, Duration, Outcome, QueryStats};
 
 use crate::simulation::Simulation;
 
 const MEMBERS: u32 = 300;
 
-/// A network, and two nodes that joined it last: one with a full table, which has asked everybody once, and an ordinary
-/// one.
+/// A network, and two nodes that joined it last: one with a full table, which has asked every node once, and an
+/// ordinary one.
 fn world(seed: u64) -> (Simulation, u32, u32) {
     let ordinary = Config::default();
     let mut world = Simulation::joined(seed, MEMBERS as usize, &ordinary);
@@ -21,7 +21,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
         let id = world.dice.key().to_node_id();
         let node = world.add(id, &Arc::new(config));
         let contacts = vec![world.contact(0)];
-        world.ask(node, Command::Bootstrap { contacts });
+        let _ = world.ask(node, Command::Bootstrap { contacts });
         nodes.push(node);
     }
     let &[full, ordinary] = nodes.as_slice() else {
@@ -30,21 +30,21 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
     for member in (0..MEMBERS).chain([ordinary]) {
         let (contact, target) = (world.contact(member), world.dice.key());
         let (outcome, _) = world.ask(full, Command::Ask { contact, target });
-        assert!(matches!(outcome, Outcome::Told { .. }), "{outcome:?}");
+        assert!(matches!(outcome, Ok(Outcome::Contacts { .. })), "{outcome:?}");
     }
     (world, full, ordinary)
 }
 
 /// A lookup of a random point: what it took, how many of the true k nearest it found, and how many of what it found was
 /// in the table before, so that no other node had to tell of it.
-fn lookup(world: &mut Simulation, node: u32) -> (Effort, usize, usize) {
+fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
     let target = world.dice.key();
     let nearest = world.nearest(target).into_iter().filter(|&other| other != node);
     let truth: Vec<u32> = nearest.take(20).collect();
     let table = world.nodes[node as usize].machine.machine().table();
     let known: Vec<u32> = table.contacts().map(|entry| entry.contact.address).collect();
     let (outcome, effort) = world.ask(node, Command::FindNode { target });
-    let Outcome::Closest(closest) = outcome else {
+    let Ok(Outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -54,7 +54,7 @@ fn lookup(world: &mut Simulation, node: u32) -> (Effort, usize, usize) {
 }
 
 #[test]
-fn a_full_table_holds_everybody_and_an_ordinary_one_does_not() {
+fn a_full_table_holds_every_node_and_an_ordinary_one_does_not() {
     let (world, full, ordinary) = world(301);
     let len = |node: u32| world.nodes[node as usize].machine.machine().table().len();
     assert_eq!(len(full), MEMBERS as usize + 1);
@@ -68,7 +68,7 @@ fn lookups_of_a_full_table_take_one_hop_and_k_requests() {
     for _ in 0..100 {
         let (effort, right, one_hop) = lookup(&mut world, full);
         assert_eq!((right, one_hop), (20, 20));
-        // Slow ones are hedged, so somebody else may be asked in their place.
+        // Requests to slow peers are hedged, so other peers may be asked instead.
         assert!((20..=24).contains(&effort.requests), "{effort:?}");
         assert!(effort.took <= Duration::from_millis(240), "{effort:?}");
         requests += effort.requests;
@@ -96,7 +96,7 @@ fn lookups_of_a_full_table_survive_the_death_of_a_third() {
     }
     eprintln!("{right} of 1200 found with {requests} requests after the death of a third");
     assert!(right >= 1188, "{right}");
-    // Those who are alive are asked as before, and one more where some are slow; of the dead each is asked once or
-    // twice until it leaves the table.
+    // Live peers are asked as before, plus one if some are slow. Each dead peer is asked once or twice until it leaves
+    // the table.
     assert!(requests <= 60 * 22 + 2 * dead.len() as u32, "{requests}");
 }

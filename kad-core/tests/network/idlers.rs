@@ -43,7 +43,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             keep: false,
             enough: usize::MAX,
         };
-        let Outcome::Stored { refused, .. } = world.ask(node, command).0 else {
+        let Ok(Outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
             panic!("it was not stored")
         };
         assert!(
@@ -58,7 +58,8 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             .iter()
             .filter(|&&holder| holds(&world, holder, &record))
             .count();
-        let Outcome::Closest(closest) = world.ask(node, Command::FindNode { target: record.key() }).0 else {
+        let Ok(Outcome::Closest(closest)) = world.ask(node, Command::FindNode { target: record.key() }).0
+        else {
             panic!("nobody was found")
         };
         let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -93,11 +94,11 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
             keep: true,
             enough: usize::MAX,
         };
-        world.ask(0, command);
+        let _ = world.ask(0, command);
     }
-    // Everybody but the publisher forgets everything.
+    // All nodes except the publisher lose their records.
     for node in 1..90 {
-        world.nodes[node].shelf = crate::shelf::Shelf::default();
+        world.nodes[node].shelf = crate::store::TestStore::default();
     }
     world.run_for(Duration::from_secs(13 * 3600));
     assert!(world.nodes[0].machine.machine().stats().sweeps > 0);
@@ -118,7 +119,7 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
 }
 
 #[test]
-fn a_node_that_stores_nothing_says_so_to_those_who_compare() {
+fn a_node_that_stores_nothing_says_so_to_peers_that_compare() {
     let (mut world, _) = with_idlers(610, 2);
     let parts = vec![(kad_core::Prefix::ALL.into(), kad_core::Fingerprint::default())];
     let fetch = Request::Fetch {

@@ -1,4 +1,4 @@
-//! Joining and looking up, in networks where nobody dies.
+//! Joins and lookups in networks without failures.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ fn config_of(k: u16) -> Config {
     })
 }
 
-/// Looks up random points and ids from random nodes, and compares each answer with that of somebody who knows everyone.
+/// Looks up random points and ids from random nodes, and compares each result with the true nearest nodes.
 fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
     for _ in 0..lookups {
         let asker = world.dice.below(world.nodes.len() as u64) as u32;
@@ -37,7 +37,7 @@ fn a_lookup_is_exact(world: &mut Simulation, asker: u32, target: Key) {
         .take(k)
         .collect();
     let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-    let Outcome::Closest(closest) = outcome else {
+    let Ok(Outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -83,7 +83,7 @@ fn every_lookup_is_exact_in_a_small_keyspace() {
 #[test]
 fn disjoint_paths_find_the_same_nodes() {
     let mut config = Config::default();
-    config.paths = 4;
+    config.tuning.paths = 4;
     let mut world = Simulation::joined(31, 100, &config);
     all_lookups_are_exact(&mut world, 60);
 }
@@ -98,9 +98,9 @@ fn one_contact_is_enough_to_join() {
     let node = &world.nodes[newcomer as usize];
     assert_eq!(
         outcome,
-        Outcome::Bootstrapped {
+        Ok(Outcome::Bootstrapped {
             contacts: node.machine.machine().table().len()
-        }
+        })
     );
     let joined = node
         .events
@@ -115,7 +115,7 @@ fn one_contact_is_enough_to_join() {
 }
 
 #[test]
-fn a_node_that_knows_nobody_says_so() {
+fn a_node_without_contacts_says_so() {
     let mut world = Simulation::new(51);
     let id = world.dice.key().to_node_id();
     let alone = world.add(id, &Arc::new(Config::default()));
@@ -125,7 +125,7 @@ fn a_node_that_knows_nobody_says_so() {
         Command::Bootstrap { contacts: Vec::new() },
     ] {
         let (outcome, effort) = world.ask(alone, command);
-        assert_eq!(outcome, Outcome::Failed(QueryError::NoContacts));
+        assert_eq!(outcome, Err(QueryError::NoContacts));
         assert_eq!(effort.requests, 0);
     }
 }
@@ -141,11 +141,11 @@ fn bootstrap_from_the_dead_ends_unanswered() {
     world.kill(2);
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let (outcome, _) = world.ask(newcomer, Command::Bootstrap { contacts: dead });
-    assert_eq!(outcome, Outcome::Failed(QueryError::Unanswered));
+    assert_eq!(outcome, Err(QueryError::Unanswered));
 }
 
 #[test]
-fn nobody_ever_knows_a_read_only_node() {
+fn a_node_in_client_mode_enters_no_routing_table() {
     let mut world = Simulation::joined(61, 40, &Config::default());
     let mut config = Config::default();
     config.read_only = true;
@@ -154,7 +154,7 @@ fn nobody_ever_knows_a_read_only_node() {
     for _ in 0..5 {
         let id = world.dice.key().to_node_id();
         let reader = world.add(id, &config);
-        world.ask(
+        let _ = world.ask(
             reader,
             Command::Bootstrap {
                 contacts: vec![first],
@@ -182,7 +182,7 @@ fn a_contact_that_turns_read_only_is_dropped_at_once() {
     assert!(knows(&world, id));
     world.feed(3, Input::Role { read_only: true });
     let contact = world.contact(0);
-    world.ask(3, Command::Ping { contact });
+    let _ = world.ask(3, Command::Ping { contact });
     assert!(!knows(&world, id));
 }
 
@@ -202,7 +202,7 @@ fn the_same_seed_gives_the_same_run() {
 fn all_lookups(world: &mut Simulation) {
     for asker in 0..5 {
         let target = world.dice.key();
-        world.ask(asker, Command::FindNode { target });
+        let _ = world.ask(asker, Command::FindNode { target });
     }
 }
 
@@ -232,7 +232,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
         let target = world.dice.key();
         let nearest = world.nearest(target);
         let asker = nearest[30];
-        // In every second round the nearest is slow, in the others all who must answer besides it.
+        // In every second round the nearest peer is slow; in the other rounds, all other peers that must answer are.
         let slow = if round % 2 == 0 {
             &nearest[..1]
         } else {
@@ -242,7 +242,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
             world.nodes[node as usize].remote = late;
         }
         let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-        let Outcome::Closest(closest) = outcome else {
+        let Ok(Outcome::Closest(closest)) = outcome else {
             panic!("{outcome:?}");
         };
         assert!(!effort.nearest_after.is_zero() && effort.nearest_after <= effort.took);

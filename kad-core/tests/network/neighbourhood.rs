@@ -30,7 +30,7 @@ fn known_of_nearest(world: &Simulation, k: usize) -> Vec<usize> {
     world.living().map(known).collect()
 }
 
-/// Nodes that know at least so many.
+/// Nodes that know at least the given number of their nearest.
 fn at_least(known: &[usize], least: usize) -> usize {
     known.iter().filter(|&&known| known >= least).count()
 }
@@ -68,7 +68,7 @@ fn under_churn(config: &Config) -> (usize, usize) {
         let newcomer = world.add(id, &config);
         let through = world.living().next().expect("as many live");
         let contacts = vec![world.contact(through)];
-        world.ask(newcomer, Command::Bootstrap { contacts });
+        let _ = world.ask(newcomer, Command::Bootstrap { contacts });
         world.run_for(Duration::from_secs(60));
         let known = known_of_nearest(&world, config.k);
         nodes += known.len();
@@ -91,7 +91,7 @@ fn neighbourhoods_stay_whole_while_half_of_a_network_comes_and_goes() {
         "{all} of 100 know all of their nearest"
     );
     assert!(nearly >= 98, "{nearly} of 100 know all but one");
-    // Half as many again, and who moves up when a neighbour dies is known already.
+    // With a neighbourhood of 1.5 k, the successor of a dead neighbour is already known.
     config.table.neighbourhood = config.k + config.k / 2;
     let (all, _) = under_churn(&config);
     assert!(all >= 98, "{all} of 100 know all of their nearest");

@@ -51,7 +51,7 @@ fn many_large_values_are_sent_about_once_each() {
             records: records.clone(),
             keep: false,
         };
-        let (Outcome::StoredMany { placements }, effort) = world.ask(7, command) else {
+        let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
             panic!("nothing was stored");
         };
         let sent = (world.nodes[7].uplink.sent - before) as f64 / bytes(&records);
@@ -68,7 +68,7 @@ fn many_large_values_are_sent_about_once_each() {
             records: records.clone(),
             keep: false,
         };
-        world.ask(8, command);
+        let _ = world.ask(8, command);
         let sent = (world.nodes[8].uplink.sent - before) as f64 / bytes(&records);
         assert!(
             sent <= 0.1,
@@ -94,7 +94,7 @@ fn one_large_value_is_sent_about_once() {
 }
 
 #[test]
-fn an_offer_sends_a_node_to_nobody_that_it_does_not_know() {
+fn an_offer_does_not_make_a_node_contact_unknown_peers() {
     let mut world = Simulation::joined(920, 30, &Config::default());
     let expiry = world.unix() + DAY;
     let offered = |key: Key, holders: &[NodeId]| Offered {

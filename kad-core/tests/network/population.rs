@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Parameters, Population};
+use kad_core::{Command, Config, Duration, NetworkSize, Parameters};
 
 use crate::simulation::Simulation;
 
@@ -13,7 +13,7 @@ fn config_of(k: u16) -> Config {
     })
 }
 
-fn population(world: &Simulation, node: u32) -> Population {
+fn population(world: &Simulation, node: u32) -> NetworkSize {
     let stats = world.nodes[node as usize].machine.machine().stats();
     stats.population.expect("it has joined")
 }
@@ -25,7 +25,7 @@ fn every_node_knows_how_many_there_are_soon_after_it_joined() {
         // While the others were joining there were fewer.
         for (minutes, samples, off) in [(30, 4, nodes / 5), (150, 10, nodes / 12)] {
             world.run_for(Duration::from_secs(60 * minutes));
-            let mut all: Vec<Population> = (0..nodes as u32).map(|node| population(&world, node)).collect();
+            let mut all: Vec<NetworkSize> = (0..nodes as u32).map(|node| population(&world, node)).collect();
             let held = all.iter().filter(|p| (p.low..=p.high).contains(&(nodes as u64)));
             let held = held.count();
             all.sort_by_key(|population| population.nodes);
@@ -86,7 +86,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
     for _ in 0..6 * 12 {
         for _ in 0..4 {
             let target = world.dice.key();
-            world.ask(7, Command::FindNode { target });
+            let _ = world.ask(7, Command::FindNode { target });
         }
         world.run_for(Duration::from_secs(300));
     }
@@ -95,7 +95,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
 }
 
 #[test]
-fn who_knows_k_contacts_and_has_looked_up_nothing_makes_a_guess() {
+fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let mut world = Simulation::joined(540, 200, &config_of(8));
     let config: Arc<Config> = world.nodes[0].config.clone();
     let id = world.dice.key().to_node_id();
@@ -105,7 +105,7 @@ fn who_knows_k_contacts_and_has_looked_up_nothing_makes_a_guess() {
     for node in nearest {
         assert_eq!(stats(&world).population, None);
         let contact = world.contact(node);
-        world.ask(newcomer, Command::Ping { contact });
+        let _ = world.ask(newcomer, Command::Ping { contact });
     }
     let guess = stats(&world).population.expect("it knows k contacts");
     assert_eq!(guess.samples, 0);

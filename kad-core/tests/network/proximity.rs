@@ -1,4 +1,4 @@
-//! Whether far buckets come to hold who answers fast, and what that is worth.
+//! Tests that far buckets fill with fast peers, and how much that gains.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         ..Parameters::default()
     });
     config.table.proximity_share = share;
-    config.table.spread = false; // Which shares the places, and keeps whoever stands alone.
+    config.table.spread = false; // Spreading competes for the slots and protects the only contact of a region.
     let config = Arc::new(config);
     let mut world = Simulation::new(301);
     for node in 0..200 {
@@ -25,7 +25,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     world.join_all();
     for round in 0..20 * 200 {
         let target = world.dice.key();
-        world.ask(round % 200, Command::FindNode { target });
+        let _ = world.ask(round % 200, Command::FindNode { target });
     }
     let (mut fast, mut all, mut swaps) = (0, 0, 0);
     for node in &world.nodes {
@@ -42,7 +42,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     for asker in 0..200 {
         let target = world.dice.key();
         let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-        assert!(matches!(outcome, Outcome::Closest(closest) if closest.len() == 8));
+        assert!(matches!(outcome, Ok(Outcome::Closest(closest)) if closest.len() == 8));
         took += effort.took;
     }
     eprintln!(
@@ -52,7 +52,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
 }
 
 #[test]
-fn far_buckets_come_to_hold_who_answers_fast() {
+fn far_buckets_fill_with_fast_peers() {
     let (without, slowly, none) = with_a_share_of(0);
     let (with, quickly, swaps) = with_a_share_of(50);
     assert!(none == 0 && swaps > 200, "{none} and {swaps} swaps");

@@ -53,12 +53,12 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, keep: bool
         enough: usize::MAX,
     };
     match world.ask(node, command).0 {
-        Outcome::Stored {
+        Ok(Outcome::Stored {
             holders,
             local,
             kept,
             refused,
-        } => {
+        }) => {
             assert_eq!(refused, [], "somebody refused {record:?}");
             assert_eq!(kept.map(|said| said.is_acknowledgement()), keep.then_some(true));
             (holders.iter().map(|contact| contact.address).collect(), local)
@@ -74,7 +74,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
         read,
     };
     match world.ask(node, command).0 {
-        Outcome::Found { records, .. } => records,
+        Ok(Outcome::Found { records, .. }) => records,
         other => panic!("{other:?}"),
     }
 }
@@ -108,7 +108,7 @@ fn all_of_the_k_nearest_hold_what_was_put() {
 }
 
 #[test]
-fn everybody_can_read_what_was_put() {
+fn every_node_can_read_what_was_put() {
     let mut world = Simulation::joined(202, 80, &Config::default());
     let now = world.unix();
     let file = immutable(b"a value", now, DAY);
@@ -151,7 +151,7 @@ fn more_providers_than_fit_in_an_answer_are_read_page_by_page() {
     assert_eq!(find(&mut world, 4, &any, Read::Gather(1000)).len(), 100);
 }
 
-/// A network in which only one node holds these providers of a file, and answers 400 ms late; another one finds so many.
+/// How many providers of a file a read finds if only one node holds them, and that node answers 400 ms late.
 fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
     let mut world = Simulation::joined(seed, 60, &Config::default());
     world.run_for(Duration::from_secs(60));
@@ -226,7 +226,7 @@ fn a_census_counts_the_copies_and_brings_none() {
         kind: Kind::Mutable,
         read: Read::Census,
     };
-    let Outcome::Found { records, holders } = world.ask(33, command).0 else {
+    let Ok(Outcome::Found { records, holders }) = world.ask(33, command).0 else {
         panic!("nothing found");
     };
     assert_eq!(records, []);
@@ -281,7 +281,7 @@ fn a_write_that_expects_another_version_is_a_conflict() {
         keep: false,
         enough: usize::MAX,
     };
-    let Outcome::Stored { holders, refused, .. } = world.ask(9, command).0 else {
+    let Ok(Outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
         panic!("nobody answered");
     };
     let verdicts: Vec<Verdict> = refused.iter().map(|&(_, verdict)| verdict).collect();
@@ -293,16 +293,19 @@ fn a_write_that_expects_another_version_is_a_conflict() {
 fn reads_survive_the_sudden_death_of_a_quarter_of_the_holders() {
     let mut world = Simulation::joined(207, 100, &Config::default());
     let now = world.unix();
-    let (file, card) = (immutable(b"a value", now, DAY), version(1, 1, b"card", now));
+    let (file, peer_record) = (immutable(b"a value", now, DAY), version(1, 1, b"card", now));
     put(&mut world, 5, &file, false);
-    put(&mut world, 5, &card, false);
-    for record in [&file, &card] {
+    put(&mut world, 5, &peer_record, false);
+    for record in [&file, &peer_record] {
         let near = world.nearest(record.key());
         near.iter().take(20).step_by(4).for_each(|&node| world.kill(node));
     }
     for node in world.living().step_by(10).collect::<Vec<_>>() {
         assert_eq!(find(&mut world, node, &file, Read::First), from_ref(&file));
-        assert_eq!(find(&mut world, node, &card, Read::Quorum(6)), from_ref(&card));
+        assert_eq!(
+            find(&mut world, node, &peer_record, Read::Quorum(6)),
+            from_ref(&peer_record)
+        );
     }
 }
 
@@ -347,7 +350,7 @@ fn what_a_node_keeps_outlives_its_first_life() {
 }
 
 #[test]
-fn the_owner_of_a_signed_record_is_told_when_it_nears_its_end() {
+fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let mut world = Simulation::joined(212, 20, &Config::default());
     let now = world.unix();
     let record = version(1, 1, b"mine", now);
@@ -366,7 +369,7 @@ fn the_owner_of_a_signed_record_is_told_when_it_nears_its_end() {
 }
 
 #[test]
-fn a_signed_record_that_nobody_renews_is_not_swept_ever_more_often_and_takes_no_others_with_it() {
+fn a_signed_record_that_is_not_renewed_is_not_swept_ever_more_often_and_takes_no_others_with_it() {
     let mut world = Simulation::joined(222, 30, &Config::default());
     let now = world.unix();
     put(&mut world, 5, &version(1, 1, b"ends in a day", now), true);
@@ -386,7 +389,7 @@ fn a_signed_record_that_nobody_renews_is_not_swept_ever_more_often_and_takes_no_
 }
 
 #[test]
-fn who_keeps_an_older_version_catches_up_with_the_newer_one() {
+fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
     let mut world = Simulation::joined(221, 60, &Config::default());
     let (old, new) = (
         version(1, 1, b"old", world.unix()),
@@ -405,7 +408,7 @@ fn who_keeps_an_older_version_catches_up_with_the_newer_one() {
 }
 
 #[test]
-fn who_keeps_a_version_that_the_application_does_not_give_up_asks_it_before_catching_up() {
+fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     let mut world = Simulation::joined(221, 60, &Config::default());
     let (old, new) = (
         version(1, 1, b"old", world.unix()),
@@ -471,7 +474,7 @@ fn what_is_kept_with_a_short_life_is_renewed_before_it_ends() {
 }
 
 #[test]
-fn who_withdrew_is_no_provider_and_ends_no_search() {
+fn a_withdrawn_provider_is_not_returned_and_ends_no_search() {
     let mut world = Simulation::joined(221, 60, &Config::default());
     let now = world.unix();
     let file = immutable(b"wanted", now, DAY);
@@ -485,7 +488,7 @@ fn who_withdrew_is_no_provider_and_ends_no_search() {
     };
     let withdrawn = Record::provider(&owner(2), &withdrawal, &rules(), now).expect("a fair record");
     for node in 0..60 {
-        // Everybody holds the withdrawal, and only the nearest twenty the announcement.
+        // Every node holds the withdrawal, and only the nearest twenty the announcement.
         put(&mut world, node, &withdrawn, true);
     }
     for node in 0..60 {

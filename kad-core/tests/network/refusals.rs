@@ -1,4 +1,4 @@
-//! What a node does not take: what is not near it, and what is written anew too fast.
+//! Records that a node refuses: those whose key is not near it, and those updated too often.
 
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) fn few_holders() -> Config {
     })
 }
 
-/// What a node says to records that somebody sends it out of the blue.
+/// A node's response to unsolicited records.
 fn sent(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Verdict> {
     let entries = records.iter().cloned().map(StoreEntry::from).collect();
     match world.serve(node, Request::Store { entries }) {
@@ -53,10 +53,10 @@ fn what_a_lookup_places_is_never_taken_for_nowhere_near() {
             let copies = holders.len() + usize::from(local);
             assert!(copies >= K, "round {round}: {copies} copies");
         }
-        // Those who leave give what they have, and the others repair, look after what is astray and store again.
+        // Leaving nodes hand over their records; the others repair, move misplaced records and republish.
         for leaving in 290 - 10 * round..300 - 10 * round {
-            let outcome = world.ask(leaving, Command::HandOver).0;
-            given += u64::from(matches!(outcome, Outcome::HandedOver { records } if records > 0));
+            let outcome = world.ask(leaving, Command::HandOff).0;
+            given += u64::from(matches!(outcome, Ok(Outcome::HandedOff { records }) if records > 0));
             world.kill(leaving);
         }
         world.run_for(Duration::from_secs(6 * 3600));
@@ -111,7 +111,7 @@ fn a_node_takes_what_is_near_and_names_nearer_nodes_for_what_is_not() {
 }
 
 #[test]
-fn in_a_small_network_everybody_is_near() {
+fn in_a_small_network_every_node_is_near() {
     let mut world = Simulation::joined(603, 120, &Config::default());
     world.run_for(Duration::from_secs(3600));
     for _ in 0..10 {
@@ -139,7 +139,7 @@ fn a_network_that_has_just_lost_most_of_its_nodes_still_has_holders() {
 }
 
 #[test]
-fn who_has_seen_the_others_die_takes_their_place_whatever_the_network_once_was() {
+fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_network_size() {
     let mut world = Simulation::joined(611, 250, &few_holders());
     world.run_for(Duration::from_secs(6 * 3600));
     (8..250).for_each(|node| world.kill(node));
@@ -164,7 +164,7 @@ fn who_has_seen_the_others_die_takes_their_place_whatever_the_network_once_was()
 }
 
 #[test]
-fn a_crowd_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
+fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
     let mut world = Simulation::new(612);
     let config = Arc::new(few_holders());
     let own = world.dice.key();
@@ -174,7 +174,7 @@ fn a_crowd_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
         let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
         let node = world.add(id, &config);
         let contact = world.contact(node);
-        world.ask(0, Command::Ping { contact });
+        let _ = world.ask(0, Command::Ping { contact });
     }
     let machine = world.nodes[0].machine.machine();
     let guess = machine.population().expect("it guesses");
@@ -186,7 +186,7 @@ fn a_crowd_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
 }
 
 #[test]
-fn where_a_crowd_hides_a_key_those_who_take_the_record_in_its_place_are_near_enough() {
+fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
     let mut world = Simulation::joined(605, 400, &Config::default());
     world.run_for(Duration::from_secs(3600));
     let (config, first) = (Arc::clone(&world.nodes[0].config), world.contact(0));
@@ -197,9 +197,9 @@ fn where_a_crowd_hides_a_key_those_who_take_the_record_in_its_place_are_near_eno
             let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
             let node = world.add(id, &config);
             let contacts = vec![first];
-            world.ask(node, Command::Bootstrap { contacts });
+            let _ = world.ask(node, Command::Bootstrap { contacts });
         }
-        // It fails if anybody refuses.
+        // It fails if any node refuses.
         let (holders, _) = put(&mut world, 7, &record, false);
         assert!(holders.len() > 30, "{} holders", holders.len());
     }
@@ -218,8 +218,8 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     };
     let verdicts = sent(&mut world, 0, &versions(1, 20));
     assert_eq!(verdicts[..16], [Verdict::Stored; 16]);
-    assert_eq!(verdicts[16..], [Verdict::TooOften; 4]);
-    // Who repeats what is held, or what was, takes nothing from the owner. Nor does a full bucket keep others waiting.
+    assert_eq!(verdicts[16..], [Verdict::RateLimited; 4]);
+    // Replaying current or old versions uses none of the owner's tokens. Nor does a full bucket delay others.
     world.run_for(Duration::from_secs(1));
     for _ in 0..50 {
         let verdicts = sent(&mut world, 0, &[version(8, 1, b"value", start)]);
@@ -227,7 +227,7 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     }
     assert_eq!(
         sent(&mut world, 0, &versions(17, 18)),
-        [Verdict::Stored, Verdict::TooOften]
+        [Verdict::Stored, Verdict::RateLimited]
     );
     world.run_for(Duration::from_secs(1));
     for _ in 0..50 {
@@ -238,7 +238,7 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
         assert_eq!(sent(&mut world, 0, &versions(17, 17)), [Verdict::Unchanged]);
     }
     assert_eq!(sent(&mut world, 0, &versions(18, 18)), [Verdict::Stored]);
-    // An immutable value is not anybody's to write anew.
+    // An immutable value has no owner and no new versions.
     for life in 1..50 {
         let record = immutable(b"a value", start, DAY + Duration::from_secs(life));
         assert_eq!(sent(&mut world, 0, &[record]), [Verdict::Stored]);
@@ -247,15 +247,18 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
 }
 
 #[test]
-fn what_repair_brings_is_not_too_fast_for_anybody() {
+fn records_from_repair_are_not_rate_limited() {
     let mut config = Config::default();
-    (config.rewrite_burst, config.rewrite_every) = (1, DAY);
+    config.tuning.rewrite_every = DAY;
     let mut world = Simulation::joined(613, 2, &config);
     let now = world.unix();
-    let [old, new] = [1, 2].map(|seq| version(9, seq, b"value", now));
+    let new = version(9, 17, b"value", now);
     for node in 0..2 {
-        assert_eq!(sent(&mut world, node, from_ref(&old)), [Verdict::Stored]);
-        assert_eq!(sent(&mut world, node, from_ref(&new)), [Verdict::TooOften]);
+        for seq in 1..=16 {
+            let old = version(9, seq, b"value", now);
+            assert_eq!(sent(&mut world, node, from_ref(&old)), [Verdict::Stored]);
+        }
+        assert_eq!(sent(&mut world, node, from_ref(&new)), [Verdict::RateLimited]);
     }
     // The newer one came to one of them in another way.
     let put = StoreOp::Put {
@@ -271,7 +274,7 @@ fn what_repair_brings_is_not_too_fast_for_anybody() {
 }
 
 #[test]
-fn a_writer_who_is_too_fast_is_told_by_whom() {
+fn a_rate_limited_writer_learns_which_peers_refused() {
     let mut world = Simulation::joined(607, 30, &Config::default());
     let now = world.unix();
     let mut refused = Vec::new();
@@ -283,7 +286,7 @@ fn a_writer_who_is_too_fast_is_told_by_whom() {
             enough: usize::MAX,
         };
         match world.ask(3, command).0 {
-            Outcome::Stored { refused: who, .. } => refused.push(who),
+            Ok(Outcome::Stored { refused: who, .. }) => refused.push(who),
             other => panic!("{other:?}"),
         }
     }
@@ -293,6 +296,6 @@ fn a_writer_who_is_too_fast_is_told_by_whom() {
     let too_often = refused
         .iter()
         .flatten()
-        .all(|(_, verdict)| *verdict == Verdict::TooOften);
+        .all(|(_, verdict)| *verdict == Verdict::RateLimited);
     assert!(last >= 10 && too_often, "{refused:?}");
 }

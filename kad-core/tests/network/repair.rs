@@ -38,7 +38,7 @@ fn holders(world: &Simulation, record: &Record) -> usize {
     nearest.filter(|&node| holds(world, node, record)).count()
 }
 
-/// Puts a record into one store, past everybody.
+/// Puts a record directly into one store, bypassing the protocol.
 pub(crate) fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
     let entry = StoreEntry {
         record: Ok(record.clone()),
@@ -59,10 +59,10 @@ pub(crate) fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
 fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_questions() {
     let (mut world, _) = filled(501, 60, 80);
     world.run_for(HOUR);
-    let before = sum(&world, |stats| stats.records_drawn + stats.records_handed);
+    let before = sum(&world, |stats| stats.records_pulled + stats.records_pushed);
     let requests = sum(&world, |stats| stats.requests_sent);
     world.run_for(6 * HOUR);
-    let after = sum(&world, |stats| stats.records_drawn + stats.records_handed);
+    let after = sum(&world, |stats| stats.records_pulled + stats.records_pushed);
     assert_eq!(before, after);
     let requests = sum(&world, |stats| stats.requests_sent) - requests;
     // Refreshes included; each of 80 values handed on by one holder of twenty would be twice as many.
@@ -73,12 +73,12 @@ fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_questions() {
 }
 
 #[test]
-fn a_newcomer_fetches_what_it_is_responsible_for_and_nobody_hands_it_anything() {
+fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
     let (mut world, records) = filled(502, 60, 200);
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
     let expected = records
         .iter()
@@ -89,7 +89,7 @@ fn a_newcomer_fetches_what_it_is_responsible_for_and_nobody_hands_it_anything() 
         .iter()
         .filter(|record| holds(&world, newcomer, record))
         .count();
-    assert_eq!((found, stats.records_drawn), (expected, expected as u64));
+    assert_eq!((found, stats.records_pulled), (expected, expected as u64));
     assert_eq!(stats.records_stored, 0);
 }
 
@@ -113,14 +113,14 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
     // A round trip takes 100 ms on average, twice as long as between nodes of one continent.
     world.longest_way = Duration::from_millis(100);
     world.run_for(Duration::from_secs(600));
     let found = records.iter().filter(|record| holds(&world, newcomer, record));
     assert_eq!(found.count(), 1500);
     assert_eq!(
-        stats(&world, newcomer).records_drawn,
+        stats(&world, newcomer).records_pulled,
         1500,
         "none is fetched twice"
     );
@@ -132,14 +132,14 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     assert!(gave.count() >= 3, "one neighbour gave all");
 }
 
-/// Whoever delivers it did not choose it.
+/// The peer that delivers a fetched record did not choose it.
 #[test]
-fn what_a_node_fetches_counts_for_nobody_and_what_is_sent_for_the_sender() {
+fn fetched_records_count_against_no_quota_and_pushed_ones_against_the_senders() {
     let (mut world, records) = filled(506, 60, 100);
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
     let of = |node: u32| Source::of(&world.contact(node));
     let giver = |id| (0..newcomer).find(|&node| world.contact(node).id == id).map(of);
@@ -174,7 +174,10 @@ fn when_most_holders_die_the_region_is_filled_again_and_each_value_moves_once() 
         assert_eq!(holders(&world, record), 20, "{record:?}");
     }
     let living: Vec<u32> = world.living().collect();
-    let moved: u64 = living.iter().map(|&node| stats(&world, node).records_drawn).sum();
+    let moved: u64 = living
+        .iter()
+        .map(|&node| stats(&world, node).records_pulled)
+        .sum();
     let held: usize = living
         .iter()
         .map(|&node| world.nodes[node as usize].shelf.len())
@@ -202,10 +205,10 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
         its.iter().filter(lacks).count()
     };
     let before = lacking(&world);
-    let Outcome::HandedOver { records: given } = world.ask(leaving, Command::HandOver).0 else {
+    let Ok(Outcome::HandedOff { records: given }) = world.ask(leaving, Command::HandOff).0 else {
         panic!("it handed nothing over");
     };
-    // Who moves up is told by the own table, and part by part.
+    // This node's table determines which nodes become holders, part by part.
     let after = lacking(&world);
     assert!(
         before > 10 && after * 5 <= before,
@@ -241,13 +244,13 @@ fn a_record_that_only_a_stranger_holds_comes_to_where_it_belongs() {
     let stranger = *world.nearest(record.key()).last().expect("sixty nodes");
     smuggle(&mut world, stranger, &record);
     assert_eq!(holders(&world, &record), 0);
-    // One of the nearest gets it after an hour, and whoever asks one of those that have it.
+    // One of the nearest gets it after an hour, and so does each node that then asks a holder.
     world.run_for(16 * HOUR);
     assert_eq!(holders(&world, &record), 20);
-    // Its holder has seen that it is well kept, and gives it to nobody else.
-    let before = stats(&world, stranger).records_handed;
+    // Its holder has seen that it has enough replicas, and pushes it no further.
+    let before = stats(&world, stranger).records_pushed;
     world.run_for(12 * HOUR);
-    assert_eq!(before, stats(&world, stranger).records_handed);
+    assert_eq!(before, stats(&world, stranger).records_pushed);
     // Four hours after the first, another of the nearest may still lack it.
     assert!((1..=2).contains(&before), "{before}");
 }

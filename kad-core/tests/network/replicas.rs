@@ -36,11 +36,11 @@ fn is_found(world: &mut Simulation, node: u32, record: &Record) -> bool {
         kind: Kind::Immutable,
         read: Read::First,
     };
-    matches!(world.ask(node, command).0, Outcome::Found { records, .. } if !records.is_empty())
+    matches!(world.ask(node, command).0, Ok(Outcome::Found { records, .. }) if !records.is_empty())
 }
 
 #[test]
-fn as_many_nodes_hold_a_record_as_its_class_says_whoever_comes_and_goes() {
+fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
     let mut world = Simulation::joined(801, 120, &Config::default());
     world.run_for(Duration::from_secs(60));
     let mut records = Vec::new();
@@ -48,7 +48,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_whoever_comes_and_goes() {
         for number in 0..20 {
             let record = record(&world, class, number);
             put(&mut world, 7, &record, false);
-            // The region is told before it is known who of it is nearest.
+            // The record is sent to nodes of the region before the nearest of them are known.
             let (ranks, replicas) = (ranks(&world, &record), class.of(20));
             let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();
             assert!(
@@ -68,7 +68,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_whoever_comes_and_goes() {
         let id = world.dice.key().to_node_id();
         let node = world.add(id, &Arc::new(Config::default()));
         let contacts = vec![world.contact(100)];
-        world.ask(node, Command::Bootstrap { contacts });
+        let _ = world.ask(node, Command::Bootstrap { contacts });
     }
     world.run_for(4 * HOUR);
     let reader = world.living().last().expect("somebody lives");
@@ -76,7 +76,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_whoever_comes_and_goes() {
         let (ranks, replicas) = (ranks(&world, record), record.replicas().of(20));
         let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();
         assert!(nearest + 1 >= replicas, "{ranks:?} of {replicas}");
-        // Who was nearer before others came keeps what it has.
+        // Nodes that were among the nearest before others joined keep their replicas.
         assert!(ranks.len() <= 2 * replicas, "{ranks:?} of {replicas}");
         assert!(is_found(&mut world, reader, record));
     }

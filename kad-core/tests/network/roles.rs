@@ -1,4 +1,4 @@
-//! Nodes that serve, only ask, and serve again.
+//! Nodes that switch from server mode to client mode and back.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ fn restless(seed: u64, ends_read_only: bool) -> (Simulation, u32) {
 }
 
 #[test]
-fn after_ten_changes_nobody_routes_through_a_node_that_only_asks() {
+fn after_ten_mode_changes_no_peer_routes_through_a_client() {
     for seed in 700..706 {
         let (mut world, node) = restless(seed, true);
         let id = world.id(node);
@@ -53,7 +53,7 @@ fn after_ten_changes_nobody_routes_through_a_node_that_only_asks() {
         let knowing: Vec<u32> = (0..50).filter(|&other| knows(&world, other, id)).collect();
         assert_eq!(knowing, [], "seed {seed}");
         let target = world.dice.key();
-        let Outcome::Closest(closest) = world.ask(node, Command::FindNode { target }).0 else {
+        let Ok(Outcome::Closest(closest)) = world.ask(node, Command::FindNode { target }).0 else {
             panic!("it does not find anybody")
         };
         assert_eq!(closest.len(), K);
@@ -77,7 +77,8 @@ fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
             );
         }
         let asker = (node + 1) % 50;
-        let Outcome::Closest(closest) = world.ask(asker, Command::FindNode { target: id.to_key() }).0 else {
+        let Ok(Outcome::Closest(closest)) = world.ask(asker, Command::FindNode { target: id.to_key() }).0
+        else {
             panic!("nobody was found")
         };
         assert_eq!(closest[0].id, id, "seed {seed}");
@@ -92,7 +93,7 @@ fn the_same_seed_and_the_same_changes_give_the_same_run() {
 }
 
 #[test]
-fn who_only_asks_answers_every_request_with_that_word() {
+fn a_client_rejects_every_request_and_names_its_mode() {
     let mut world = Simulation::joined(721, 30, &Config::default());
     let now = world.unix();
     let requests = || {
@@ -111,8 +112,14 @@ fn who_only_asks_answers_every_request_with_that_word() {
         );
         [
             Request::Ping,
-            Request::FindNode { target, card: false },
-            Request::FindNode { target, card: true },
+            Request::FindNode {
+                target,
+                peer_record: false,
+            },
+            Request::FindNode {
+                target,
+                peer_record: true,
+            },
             Request::FindValue(ask),
             Request::Store {
                 entries: vec![record.into()],
@@ -138,21 +145,21 @@ fn who_only_asks_answers_every_request_with_that_word() {
 }
 
 #[test]
-fn a_contact_that_is_asked_by_somebody_and_only_asks_is_forgotten_at_once() {
+fn a_contact_that_answers_as_a_client_is_removed_at_once() {
     let mut world = Simulation::joined(722, 10, &Config::default());
     let (id, contact) = (world.id(3), world.contact(3));
     turn(&mut world, 3, true);
     world.run_for(Duration::from_secs(1));
-    // Whoever was not told yet, because it was not asked.
+    // A peer that has had no request from the node, and so has not seen the change of mode.
     let asker = (0..10).find(|&node| node != 3 && knows(&world, node, id));
     let asker = asker.expect("a node does not tell everybody that it only asks");
     let outcome = world.ask(asker, Command::Ping { contact }).0;
-    assert_eq!(outcome, Outcome::Failed(QueryError::Refused));
+    assert_eq!(outcome, Err(QueryError::Refused));
     assert!(!knows(&world, asker, id));
 }
 
 #[test]
-fn a_node_that_only_asks_from_now_on_gives_others_what_it_alone_holds_and_keeps_its_own() {
+fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own() {
     let mut world = Simulation::joined(723, 60, &Config::default());
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();
@@ -188,7 +195,7 @@ fn a_node_that_only_asks_from_now_on_gives_others_what_it_alone_holds_and_keeps_
 }
 
 #[test]
-fn what_a_node_that_only_asks_still_holds_of_others_goes_to_those_nearest_to_it() {
+fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
     let mut world = Simulation::joined(725, 60, &Config::default());
     let now = world.unix();
     turn(&mut world, 7, true);
@@ -217,7 +224,7 @@ fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
     let (id, first) = (world.dice.key().to_node_id(), world.contact(0));
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![first];
-    world.ask(node, Command::Bootstrap { contacts });
+    let _ = world.ask(node, Command::Bootstrap { contacts });
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();
     for record in &records {
@@ -276,6 +283,7 @@ impl Alone {
         let (from, reply_to, request) = (Self::peer(), ReplyId(self.replies), Request::Ping);
         self.feed(Input::Request {
             from,
+            authenticated: true,
             read_only,
             reply_to,
             request,
@@ -335,9 +343,13 @@ fn a_role_that_is_said_again_changes_nothing() {
     let target = Key::default();
     alone.feed(Input::Request {
         from: Alone::peer(),
+        authenticated: true,
         read_only: true,
         reply_to: ReplyId(1),
-        request: Request::FindNode { target, card: false },
+        request: Request::FindNode {
+            target,
+            peer_record: false,
+        },
     });
     let answer = alone.out.pop();
     let rejected = Response::Rejected(Rejection::ReadOnly);
@@ -351,14 +363,14 @@ fn a_role_that_is_said_again_changes_nothing() {
 }
 
 #[test]
-fn a_second_node_with_the_same_key_that_only_asks_removes_the_first_from_no_table() {
+fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     let mut world = Simulation::joined(722, 10, &Config::default());
     let id = world.id(3);
     let mut config = Config::default();
     config.read_only = true;
     let copy = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
-    world.ask(copy, Command::Bootstrap { contacts });
+    let _ = world.ask(copy, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(10));
     let others = (0..10).filter(|&other| other != 3);
     let address = |other: u32| {
@@ -366,9 +378,9 @@ fn a_second_node_with_the_same_key_that_only_asks_removes_the_first_from_no_tabl
         machine.table().get(id).map(|entry| entry.contact.address)
     };
     assert!(others.clone().all(|other| address(other) == Some(3)));
-    // Once the first one says that it only asks as well, nobody names it any more.
+    // Once the first node also announces client mode, no peer returns it any more.
     turn(&mut world, 3, true);
-    world.ask(3, Command::FindNode { target: id.to_key() });
+    let _ = world.ask(3, Command::FindNode { target: id.to_key() });
     world.run_for(Duration::from_secs(10));
     assert!(others.clone().all(|other| !knows(&world, other, id)));
 }

@@ -1,5 +1,5 @@
-//! Nobody stays in a table without being heard of. An oracle looks at every contact of every table, once a minute and
-//! whatever happens: nodes come, go without a word, cease to serve, and look things up.
+//! No silent contact stays in a table. An oracle checks every contact of every table once a minute, while nodes join,
+//! leave without notice, switch to client mode and run lookups.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::simulation::Simulation;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The longest that a contact of somebody who lives was not heard of.
+/// The longest silence of any contact of a live node.
 fn longest_silence(world: &Simulation) -> Duration {
     let tables = world
         .living()
@@ -19,7 +19,7 @@ fn longest_silence(world: &Simulation) -> Duration {
     silences.max().unwrap_or_default()
 }
 
-/// Somebody comes in through somebody who lives and serves.
+/// A node joins through a live node in server mode.
 fn come(world: &mut Simulation, config: &Arc<Config>) {
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, config);
@@ -35,8 +35,8 @@ fn anybody(world: &mut Simulation) -> u32 {
     living[world.dice.below(living.len() as u64) as usize]
 }
 
-/// A network of so many nodes for three hours. Of `restless` hundredths one comes or goes each minute, and as many look
-/// something up.
+/// Runs a network of the given size for three hours. Of `restless` hundredths one comes or goes each minute, and as
+/// many look something up.
 fn live(seed: u64, nodes: usize, restless: u64) {
     let config = Config::default();
     let mut world = Simulation::joined(seed, nodes, &config);

@@ -4,19 +4,23 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use kad_core::contract::Checked;
 use kad_core::{
-    Command, Config, Contact, Duration, Effort, Event, Failure, Found, Input, Instant, Key, NodeId, Now,
-    Outcome, Output, QueryId, Record, ReplyId, Request, RequestId, Response, StoreId, StoreReply, UnixTime,
+    Command, Config, Contact, Duration, Event, Failure, Found, Input, Instant, Key, NodeId, Now, Outbox,
+    Outcome, Output, QueryError, QueryId, QueryStats, Record, ReplyId, Request, RequestId, Response, StoreId,
+    StoreReply, UnixTime,
 };
 
-use crate::contract::Checked;
-use crate::shelf::Shelf;
+use crate::store::TestStore;
 
 /// When the simulated world begins, on its wall clocks.
 pub(crate) const BEGINNING: u64 = 1_800_000_000;
 
 /// More events than any test here needs; a run that goes beyond does not come to rest.
 const MAX_EVENTS: u64 = 20_000_000;
+
+/// How a query has ended, and what it took.
+type Ended = (Result<Outcome<u32>, QueryError>, QueryStats);
 
 /// SplitMix64, so that a run depends on nothing but its seed.
 pub(crate) struct Dice(pub u64);
@@ -41,8 +45,8 @@ impl Dice {
 
 /// One node of the simulation; its address is its place.
 pub(crate) struct Node {
-    pub(crate) machine: Checked,
-    pub(crate) shelf: Shelf,
+    pub(crate) machine: Checked<u32>,
+    pub(crate) shelf: TestStore,
     pub(crate) alive: bool,
     /// How much longer its answers are on their way than those of others.
     pub(crate) remote: Duration,
@@ -52,7 +56,7 @@ pub(crate) struct Node {
     /// By how many seconds its wall clock is ahead of that of the world.
     pub(crate) clock_offset: i64,
     pub(crate) config: Arc<Config>,
-    /// What the application was told, but for the ends of queries.
+    /// Events reported to the application, except query results.
     pub(crate) events: Vec<Event<u32>>,
     replies: BTreeMap<ReplyId, Asked>,
     timer: Option<Instant>,
@@ -66,13 +70,13 @@ const SMALL: usize = 2048;
 pub(crate) struct Uplink {
     /// Bytes a second; without a rate, bytes take no time.
     pub(crate) rate: Option<u64>,
-    /// Bytes that it was given, whether somebody waited for the answer or not.
+    /// Bytes that it was given, whether or not the response was awaited.
     pub(crate) sent: u64,
     free_at: Option<Instant>,
 }
 
 impl Uplink {
-    /// How long it takes until so many more bytes have left.
+    /// The time until the given number of additional bytes has been sent.
     fn send(&mut self, now: Instant, bytes: usize) -> Duration {
         self.sent += bytes as u64;
         let Some(rate) = self.rate.filter(|_| bytes >= SMALL) else {
@@ -159,8 +163,7 @@ pub(crate) struct Simulation {
     pub(crate) clock_offset: i64,
     heap: BinaryHeap<Reverse<(Instant, u64)>>,
     arrivals: BTreeMap<u64, (u32, Arrival)>,
-    outcomes: BTreeMap<QueryId, (Outcome<u32>, Effort)>,
-    next_query: u64,
+    outcomes: BTreeMap<(u32, QueryId), Ended>,
     next_arrival: u64,
     next_reply: u64,
     /// The longest way from node to node, one way.
@@ -178,7 +181,6 @@ impl Simulation {
             heap: BinaryHeap::new(),
             arrivals: BTreeMap::new(),
             outcomes: BTreeMap::new(),
-            next_query: 0,
             next_arrival: 0,
             next_reply: 0,
             longest_way: Duration::from_millis(40),
@@ -192,8 +194,8 @@ impl Simulation {
         world
     }
 
-    /// The same in one data centre, and then the answers of all nodes but these are 400 ms late, as over a line that has
-    /// stalled.
+    /// The same in one data centre, and then the answers of all nodes but these are 400 ms late, as over a line that
+    /// has stalled.
     pub(crate) fn stalled(seed: u64, nodes: usize, but: impl Fn(&Self) -> Vec<u32>) -> Self {
         let mut world = Self::new(seed);
         world.longest_way = Duration::from_millis(2);
@@ -232,16 +234,16 @@ impl Simulation {
         }
         for join in joins {
             let (outcome, _) = self.wait(join);
-            assert!(matches!(outcome, Outcome::Bootstrapped { .. }), "{outcome:?}");
+            assert!(matches!(outcome, Ok(Outcome::Bootstrapped { .. })), "{outcome:?}");
         }
     }
 
-    /// One more node, which knows nobody.
+    /// Adds a node without contacts.
     pub(crate) fn add(&mut self, id: NodeId, config: &Arc<Config>) -> u32 {
         let (seed, now) = (self.dice.roll(), self.clocks());
         self.nodes.push(Node {
             machine: Checked::new(id, Arc::clone(config), seed, now),
-            shelf: Shelf::default(),
+            shelf: TestStore::default(),
             alive: true,
             remote: Duration::ZERO,
             uplink: Uplink::default(),
@@ -265,7 +267,7 @@ impl Simulation {
         self.nodes[node as usize].machine.machine().local_id()
     }
 
-    /// Kills a node without a word to anybody.
+    /// Kills a node without notifying its peers.
     pub(crate) fn kill(&mut self, node: u32) {
         self.nodes[node as usize].alive = false;
     }
@@ -290,22 +292,26 @@ impl Simulation {
         all
     }
 
-    /// Gives a node a command.
-    pub(crate) fn command(&mut self, node: u32, command: Command<u32>) -> QueryId {
-        let query = QueryId(self.next_query);
-        self.next_query += 1;
-        self.feed(node, Input::Command { query, command });
-        query
+    /// Gives a node a command; returns the node and its query.
+    pub(crate) fn command(&mut self, node: u32, command: Command<u32>) -> (u32, QueryId) {
+        let (now, mut out) = (self.clocks_of(node), Outbox::new());
+        let query = self.nodes[node as usize].machine.query(now, command, &mut out);
+        self.carry_out_all(node, out);
+        (node, query)
     }
 
     /// Gives a node a command and runs the world until it ends.
-    pub(crate) fn ask(&mut self, node: u32, command: Command<u32>) -> (Outcome<u32>, Effort) {
+    pub(crate) fn ask(
+        &mut self,
+        node: u32,
+        command: Command<u32>,
+    ) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
         let query = self.command(node, command);
         self.wait(query)
     }
 
     /// Runs the world until a query ends.
-    pub(crate) fn wait(&mut self, query: QueryId) -> (Outcome<u32>, Effort) {
+    pub(crate) fn wait(&mut self, query: (u32, QueryId)) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
         loop {
             if let Some(ended) = self.outcomes.remove(&query) {
                 return ended;
@@ -395,6 +401,7 @@ impl Simulation {
                 self.nodes[place as usize].replies.insert(reply_to, asked);
                 Input::Request {
                     from,
+                    authenticated: true,
                     read_only,
                     reply_to,
                     request,
@@ -423,15 +430,19 @@ impl Simulation {
 
     /// Feeds an input to a node and carries out what comes of it.
     pub(crate) fn feed(&mut self, place: u32, input: Input<u32>) {
-        let now = self.clocks_of(place);
-        let outputs = self.nodes[place as usize].machine.handle(now, input);
-        for output in outputs {
+        let (now, mut out) = (self.clocks_of(place), Outbox::new());
+        self.nodes[place as usize].machine.handle(now, input, &mut out);
+        self.carry_out_all(place, out);
+    }
+
+    fn carry_out_all(&mut self, place: u32, mut out: Outbox<u32>) {
+        while let Some(output) = out.pop() {
             self.carry_out(place, output);
         }
         self.arm(place);
     }
 
-    /// Somebody who is no part of the world asks a node something and does not wait for the answer.
+    /// Sends a node a request from outside the simulation, without waiting for the response.
     pub(crate) fn ask_from_outside(&mut self, place: u32, request: Request) {
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
@@ -448,6 +459,7 @@ impl Simulation {
             place,
             Input::Request {
                 from,
+                authenticated: true,
                 read_only: true,
                 reply_to,
                 request,
@@ -455,20 +467,23 @@ impl Simulation {
         );
     }
 
-    /// What a node answers to a request of somebody who is no part of the world, at once.
+    /// A node's immediate response to a request from outside the simulation.
     pub(crate) fn serve(&mut self, place: u32, request: Request) -> Response<u32> {
         let (now, reply_to) = (self.clocks_of(place), ReplyId(self.next_reply));
         self.next_reply += 1;
         let stranger = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
         let mut inputs = vec![Input::Request {
             from: stranger,
+            authenticated: true,
             read_only: true,
             reply_to,
             request,
         }];
         let mut answer = None;
+        let mut out = Outbox::new();
         while let Some(input) = inputs.pop() {
-            for output in self.nodes[place as usize].machine.handle(now, input) {
+            self.nodes[place as usize].machine.handle(now, input, &mut out);
+            while let Some(output) = out.pop() {
                 match output {
                     Output::Response { response, .. } => answer = Some(response),
                     Output::Store { id, op } => {
@@ -491,7 +506,14 @@ impl Simulation {
                     id,
                     sent: self.now,
                     read_only: self.nodes[place as usize].machine.machine().is_read_only(),
-                    timed: matches!(request, Request::Ping | Request::FindNode { card: false, .. }),
+                    timed: matches!(
+                        request,
+                        Request::Ping
+                            | Request::FindNode {
+                                peer_record: false,
+                                ..
+                            }
+                    ),
                 };
                 let uplink = &mut self.nodes[place as usize].uplink;
                 let queued = uplink.send(self.now, request_bytes(&request));
@@ -536,7 +558,7 @@ impl Simulation {
                 outcome,
                 effort,
             }) => {
-                self.outcomes.insert(query, (outcome, effort));
+                self.outcomes.insert((place, query), (outcome, effort));
             }
             Output::Event(event) => self.nodes[place as usize].events.push(event),
             // The answer may come nevertheless; the machine must not mind.

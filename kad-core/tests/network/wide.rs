@@ -51,7 +51,7 @@ fn buckets_wider_than_the_network_cost_a_few_lookups_more() {
     let newcomer = world.add(id, &Arc::new(wide()));
     let contacts = vec![world.contact(7)];
     let (_, effort) = world.ask(newcomer, Command::Bootstrap { contacts });
-    // It stops a little early: three lookups in a row found no more than two who were not known.
+    // It stops a little early: three lookups in a row found no more than two new nodes.
     let known = world.nodes[newcomer as usize].machine.machine().table().len();
     assert!(known >= 20, "{known} of 30");
     assert!(effort.requests < 200, "{} requests", effort.requests);

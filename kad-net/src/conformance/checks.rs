@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use kad_core::{Contact, Failure};
 
 use super::exchange::{Bench, accepted, echoed, echoing, is_numbered, numbered, served};
-use super::{Broken, Duty, Factory};
+use super::{Factory, Requirement, Violation};
 use crate::{MAX_FRAME, Reply, Transport, TransportError};
 
 /// Requests in each direction in [`many_at_once`].
@@ -16,23 +16,23 @@ const MANY: usize = 64;
 /// Most futures that [`cancelled_accept`] drops: many for each of its requests.
 const DROPPED_ACCEPTS: usize = 4096;
 
-pub(super) async fn proven_identities<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::ProvenIdentities;
+pub(super) async fn proven_identities<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::ProvenIdentities;
     let keypair = bench.keypair();
     let id = keypair.node_id();
     let a = bench.factory.open(keypair).await;
     let b = bench.member().await;
-    duty.check(
+    requirement.check(
         a.local().id == id,
         "local() has another id than the given keypair",
     )?;
 
     let to = b.local();
-    let ask = async { echoed(duty, &a, &to, numbered(1, 100)).await };
+    let ask = async { echoed(requirement, &a, &to, numbered(1, 100)).await };
     let answer = async {
-        let inbound = accepted(duty, &b).await?;
-        duty.check(inbound.from.id == id, "a request came from another id")?;
-        duty.check(
+        let inbound = accepted(requirement, &b).await?;
+        requirement.check(inbound.from.id == id, "a request came from another id")?;
+        requirement.check(
             is_numbered(&inbound.frame, 1),
             "a request differs from the one sent",
         )?;
@@ -40,25 +40,25 @@ pub(super) async fn proven_identities<F: Factory>(bench: &mut Bench<'_, F>) -> R
         Ok(inbound.from)
     };
     let both = async { tokio::try_join!(ask, answer) };
-    let (_, from) = bench.in_time(duty, "an exchange", both).await??;
+    let (_, from) = bench.in_time(requirement, "an exchange", both).await??;
 
     // The sender can be asked at the reported address, and the request comes from b.
-    let ask = async { echoed(duty, &b, &from, numbered(2, 100)).await };
+    let ask = async { echoed(requirement, &b, &from, numbered(2, 100)).await };
     let answer = async {
-        let inbound = accepted(duty, &a).await?;
-        duty.check(inbound.from.id == to.id, "a request back came from another id")?;
+        let inbound = accepted(requirement, &a).await?;
+        requirement.check(inbound.from.id == to.id, "a request back came from another id")?;
         inbound.reply.send(inbound.frame).await;
         Ok(())
     };
     let both = async { tokio::try_join!(ask, answer) };
-    bench.in_time(duty, "an exchange back", both).await??;
+    bench.in_time(requirement, "an exchange back", both).await??;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::WrongIdentityRefused;
+pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::WrongIdentityRefused;
     let (a, b) = (bench.member().await, bench.member().await);
     let stranger = Contact::new(bench.keypair().node_id(), b.local().address);
     let (to, wrong) = (b.local(), numbered(1, 10));
@@ -66,73 +66,75 @@ pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>)
     // First without a connection, then with an open one.
     for _ in 0..2 {
         let asked = bench.in_time(
-            duty,
+            requirement,
             "a request to a wrong id",
             echoing(&b, a.request(&stranger, wrong.clone())),
         );
         match asked.await? {
-            Some(Err(error)) => duty.check(
+            Some(Err(error)) => requirement.check(
                 error.failure() == Failure::WrongIdentity,
                 format_args!("the failure is {:?}", error.failure()),
             )?,
-            _ => return Err(duty.broken("a request to a wrong id was answered")),
+            _ => return Err(requirement.violation("a request to a wrong id was answered")),
         }
-        let ask = async { echoed(duty, &a, &to, numbered(2, 20)).await };
+        let ask = async { echoed(requirement, &a, &to, numbered(2, 20)).await };
         let answer = async {
-            let inbound = accepted(duty, &b).await?;
-            duty.check(is_numbered(&inbound.frame, 2), "the wrong node saw the request")?;
+            let inbound = accepted(requirement, &b).await?;
+            requirement.check(is_numbered(&inbound.frame, 2), "the wrong node saw the request")?;
             inbound.reply.send(inbound.frame).await;
             Ok(())
         };
         let both = async { tokio::try_join!(ask, answer) };
-        bench.in_time(duty, "a request to the right id", both).await??;
+        bench
+            .in_time(requirement, "a request to the right id", both)
+            .await??;
     }
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn identify<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::Identify;
+pub(super) async fn identify<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::Identify;
     let (a, b) = (bench.member().await, bench.member().await);
     let work = async {
         let address = b.local().address;
         let known = a.identify(&address).await;
-        let known = known.map_err(|error| duty.broken(format_args!("identify failed: {error}")))?;
-        duty.check(known.id == b.local().id, "identify returned another id")?;
-        echoed(duty, &a, &known, numbered(1, 10)).await
+        let known = known.map_err(|error| requirement.violation(format_args!("identify failed: {error}")))?;
+        requirement.check(known.id == b.local().id, "identify returned another id")?;
+        echoed(requirement, &a, &known, numbered(1, 10)).await
     };
-    let outcome = bench.in_time(duty, "identify", echoing(&b, work)).await?;
-    served(duty, outcome)?;
+    let outcome = bench.in_time(requirement, "identify", echoing(&b, work)).await?;
+    served(requirement, outcome)?;
     let nowhere = bench.factory.nowhere().await;
     let known = bench
-        .in_time(duty, "identify at an unused address", a.identify(&nowhere))
+        .in_time(requirement, "identify at an unused address", a.identify(&nowhere))
         .await?;
-    duty.check(known.is_err(), "identify found a node at an unused address")?;
+    requirement.check(known.is_err(), "identify found a node at an unused address")?;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn frame_sizes<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::FrameSizes;
+pub(super) async fn frame_sizes<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::FrameSizes;
     let (a, b) = (bench.member().await, bench.member().await);
     let to = b.local();
     let sizes = async {
         for length in [0, 1, 1200, 16 * 1024, MAX_FRAME] {
-            echoed(duty, &a, &to, numbered(length, length)).await?;
+            echoed(requirement, &a, &to, numbered(length, length)).await?;
         }
         let too_large = a.request(&to, numbered(9, MAX_FRAME + 1)).await;
-        duty.check(too_large.is_err(), "a request larger than MAX_FRAME was answered")?;
-        echoed(duty, &a, &to, numbered(1, 10)).await
+        requirement.check(too_large.is_err(), "a request larger than MAX_FRAME was answered")?;
+        echoed(requirement, &a, &to, numbered(1, 10)).await
     };
     // An echo would hide that the oversized request arrived.
     let serve = async {
         loop {
-            let inbound = accepted(duty, &b).await?;
+            let inbound = accepted(requirement, &b).await?;
             let frame = &inbound.frame;
             let whole = is_numbered(frame, frame.len()) || is_numbered(frame, 1);
-            duty.check(
+            requirement.check(
                 frame.len() <= MAX_FRAME && whole,
                 "a request larger than MAX_FRAME arrived",
             )?;
@@ -146,45 +148,48 @@ pub(super) async fn frame_sizes<F: Factory>(bench: &mut Bench<'_, F>) -> Result<
             stopped = serve => stopped,
         }
     };
-    bench.in_time(duty, "an exchange", exchange).await??;
+    bench.in_time(requirement, "an exchange", exchange).await??;
 
     let answer = async {
-        let inbound = accepted(duty, &b).await?;
+        let inbound = accepted(requirement, &b).await?;
         inbound.reply.send(numbered(9, MAX_FRAME + 1)).await;
         Ok(())
     };
     let both = async { tokio::join!(a.request(&to, Bytes::new()), answer) };
     let (answered, sent) = bench
-        .in_time(duty, "an answer above the maximum size", both)
+        .in_time(requirement, "an answer above the maximum size", both)
         .await?;
     sent?;
-    duty.check(answered.is_err(), "an answer larger than MAX_FRAME arrived")?;
-    let after = echoing(&b, echoed(duty, &a, &to, numbered(1, 10)));
-    served(duty, bench.in_time(duty, "the exchange after", after).await?)?;
+    requirement.check(answered.is_err(), "an answer larger than MAX_FRAME arrived")?;
+    let after = echoing(&b, echoed(requirement, &a, &to, numbered(1, 10)));
+    served(
+        requirement,
+        bench.in_time(requirement, "the exchange after", after).await?,
+    )?;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn many_at_once<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::ManyAtOnce;
+pub(super) async fn many_at_once<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::ManyAtOnce;
     let (a, b) = (bench.member().await, bench.member().await);
     let (to_a, to_b) = (a.local(), b.local());
-    let from_a = try_join_all((0..MANY).map(|n| echoed(duty, &a, &to_b, numbered(n, 10 + 97 * n))));
-    let from_b = try_join_all((0..MANY).map(|n| echoed(duty, &b, &to_a, numbered(n, 11 + 89 * n))));
+    let from_a = try_join_all((0..MANY).map(|n| echoed(requirement, &a, &to_b, numbered(n, 10 + 97 * n))));
+    let from_b = try_join_all((0..MANY).map(|n| echoed(requirement, &b, &to_a, numbered(n, 11 + 89 * n))));
     let both = async { tokio::try_join!(from_a, from_b) };
     let served_by_both = async { echoing(&a, echoing(&b, both)).await.flatten() };
     let outcome = bench
-        .in_time(duty, "many requests at once", served_by_both)
+        .in_time(requirement, "many requests at once", served_by_both)
         .await?;
-    served(duty, outcome)?;
+    served(requirement, outcome)?;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn cancelled_request<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::CancelledRequest;
+pub(super) async fn cancelled_request<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::CancelledRequest;
     let (a, b) = (bench.member().await, bench.member().await);
     let to = b.local();
     let cancel = async {
@@ -201,21 +206,21 @@ pub(super) async fn cancelled_request<F: Factory>(bench: &mut Bench<'_, F>) -> R
                 biased;
                 () = moment => {}
                 answer = a.request(&to, numbered(round, MAX_FRAME)) => {
-                    let answer = answer.map_err(|error| duty.broken(format_args!("a request failed: {error}")))?;
-                    duty.check(is_numbered(&answer.frame, round), "an answer differs from the one sent")?;
+                    let answer = answer.map_err(|error| requirement.violation(format_args!("a request failed: {error}")))?;
+                    requirement.check(is_numbered(&answer.frame, round), "an answer differs from the one sent")?;
                 }
             }
-            echoed(duty, &a, &to, numbered(round, 10)).await?;
+            echoed(requirement, &a, &to, numbered(round, 10)).await?;
         }
         Ok(())
     };
     let serve = async {
         loop {
-            let inbound = accepted(duty, &b).await?;
+            let inbound = accepted(requirement, &b).await?;
             let length = inbound.frame.len();
             let whole =
                 (length == MAX_FRAME || length == 10) && (0..24).any(|n| is_numbered(&inbound.frame, n));
-            duty.check(
+            requirement.check(
                 whole,
                 format_args!("{length} bytes of a dropped request arrived as a request"),
             )?;
@@ -225,12 +230,12 @@ pub(super) async fn cancelled_request<F: Factory>(bench: &mut Bench<'_, F>) -> R
     let exchange = async {
         tokio::select! {
             biased;
-            broken = serve => broken,
+            violation = serve => violation,
             done = cancel => done,
         }
     };
     bench
-        .in_time(duty, "the request after a dropped one", exchange)
+        .in_time(requirement, "the request after a dropped one", exchange)
         .await??;
     a.close().await;
     b.close().await;
@@ -243,13 +248,13 @@ async fn turns(count: usize) {
     }
 }
 
-pub(super) async fn cancelled_accept<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::CancelledAccept;
+pub(super) async fn cancelled_accept<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::CancelledAccept;
     let (a, b) = (bench.member().await, bench.member().await);
     let to = b.local();
     let ask = async {
         for n in 0..32 {
-            echoed(duty, &a, &to, numbered(n, 1000)).await?;
+            echoed(requirement, &a, &to, numbered(n, 1000)).await?;
         }
         Ok(())
     };
@@ -279,52 +284,55 @@ pub(super) async fn cancelled_accept<F: Factory>(bench: &mut Bench<'_, F>) -> Re
         tokio::select! {
             biased;
             done = ask => done,
-            () = impatient => Err(duty.broken("accept ended on an open transport")),
+            () = impatient => Err(requirement.violation("accept ended on an open transport")),
         }
     };
     bench
-        .in_time(duty, "a request after a dropped accept", exchange)
+        .in_time(requirement, "a request after a dropped accept", exchange)
         .await??;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn dropped_reply<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::DroppedReply;
+pub(super) async fn dropped_reply<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::DroppedReply;
     let (a, b) = (bench.member().await, bench.member().await);
     let to = b.local();
-    let drop_one = async { accepted(duty, &b).await.map(drop) };
+    let drop_one = async { accepted(requirement, &b).await.map(drop) };
     let both = async { tokio::join!(a.request(&to, numbered(1, 10)), drop_one) };
     let (answer, dropped) = bench
-        .in_time(duty, "a request whose reply was dropped", both)
+        .in_time(requirement, "a request whose reply was dropped", both)
         .await?;
     dropped?;
     match answer {
-        Ok(_) => return Err(duty.broken("a request whose reply was dropped was answered")),
-        Err(error) => duty.check(
+        Ok(_) => return Err(requirement.violation("a request whose reply was dropped was answered")),
+        Err(error) => requirement.check(
             error.failure() == Failure::Busy,
             format_args!("the failure is {:?}", error.failure()),
         )?,
     }
-    let after = echoing(&b, echoed(duty, &a, &to, numbered(1, 10)));
-    served(duty, bench.in_time(duty, "the request after", after).await?)?;
+    let after = echoing(&b, echoed(requirement, &a, &to, numbered(1, 10)));
+    served(
+        requirement,
+        bench.in_time(requirement, "the request after", after).await?,
+    )?;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn nowhere<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::Nowhere;
+pub(super) async fn nowhere<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::Nowhere;
     let a = bench.member().await;
     let to = Contact::new(bench.keypair().node_id(), bench.factory.nowhere().await);
     let asked = a.request(&to, numbered(1, 10));
     match bench
-        .in_time(duty, "a request to an unused address", asked)
+        .in_time(requirement, "a request to an unused address", asked)
         .await?
     {
-        Ok(_) => return Err(duty.broken("a request to an unused address was answered")),
-        Err(error) => duty.check(
+        Ok(_) => return Err(requirement.violation("a request to an unused address was answered")),
+        Err(error) => requirement.check(
             error.failure() == Failure::Unreachable,
             format_args!("the failure is {:?}", error.failure()),
         )?,
@@ -333,82 +341,89 @@ pub(super) async fn nowhere<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), 
     Ok(())
 }
 
-pub(super) async fn warmth<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::Warmth;
+pub(super) async fn warmth<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::Warmth;
     let (a, b) = (bench.member().await, bench.member().await);
     let to = b.local();
     let work = async {
-        let first = echoed(duty, &a, &to, numbered(1, 10)).await?;
-        let second = echoed(duty, &a, &to, numbered(2, 10)).await?;
-        duty.check(!first.warm, "the first request reports an open connection")?;
-        duty.check(second.warm, "the second request reports a new connection")
+        let first = echoed(requirement, &a, &to, numbered(1, 10)).await?;
+        let second = echoed(requirement, &a, &to, numbered(2, 10)).await?;
+        requirement.check(!first.warm, "the first request reports an open connection")?;
+        requirement.check(second.warm, "the second request reports a new connection")
     };
-    served(duty, bench.in_time(duty, "a request", echoing(&b, work)).await?)?;
+    served(
+        requirement,
+        bench.in_time(requirement, "a request", echoing(&b, work)).await?,
+    )?;
     a.close().await;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn close<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::Close;
+pub(super) async fn close<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::Close;
     let (a, b) = (bench.member().await, bench.member().await);
     let (to_a, to_b) = (a.local(), b.local());
     // Closes a while one request and one accept are pending.
     let closing = async {
-        let held = accepted(duty, &b).await?;
+        let held = accepted(requirement, &b).await?;
         a.close().await;
         Ok(held)
     };
     let all = async { tokio::join!(a.request(&to_b, numbered(1, 10)), a.accept(), closing) };
     let (asked, waited, held) = bench
-        .in_time(duty, "a pending call on a closed transport", all)
+        .in_time(requirement, "a pending call on a closed transport", all)
         .await?;
     let held = held?;
-    duty.check(asked.is_err(), "a request succeeded on a closed transport")?;
-    duty.check(waited.is_none(), "a closed transport accepted a request")?;
+    requirement.check(asked.is_err(), "a request succeeded on a closed transport")?;
+    requirement.check(waited.is_none(), "a closed transport accepted a request")?;
     // Sending an answer to a closed peer is not an error.
     let late = held.reply.send(Bytes::new());
-    bench.in_time(duty, "an answer to a closed peer", late).await?;
+    bench
+        .in_time(requirement, "an answer to a closed peer", late)
+        .await?;
 
-    bench.in_time(duty, "closing twice", a.close()).await?;
-    let accepting = bench.in_time(duty, "accept after close", a.accept()).await?;
-    duty.check(accepting.is_none(), "a closed transport accepted a request")?;
+    bench.in_time(requirement, "closing twice", a.close()).await?;
+    let accepting = bench
+        .in_time(requirement, "accept after close", a.accept())
+        .await?;
+    requirement.check(accepting.is_none(), "a closed transport accepted a request")?;
     let asked = a.request(&to_b, numbered(1, 10));
-    match bench.in_time(duty, "a request after close", asked).await? {
-        Ok(_) => return Err(duty.broken("a closed transport sent a request")),
-        Err(error) => duty.check(
+    match bench.in_time(requirement, "a request after close", asked).await? {
+        Ok(_) => return Err(requirement.violation("a closed transport sent a request")),
+        Err(error) => requirement.check(
             error.failure() == Failure::Local,
             format_args!("the failure of a closed transport is {:?}", error.failure()),
         )?,
     }
     let known = bench
-        .in_time(duty, "identify after close", a.identify(&to_b.address))
+        .in_time(requirement, "identify after close", a.identify(&to_b.address))
         .await?;
-    duty.check(known.is_err(), "identify succeeded on a closed transport")?;
+    requirement.check(known.is_err(), "identify succeeded on a closed transport")?;
     let asked = b.request(&to_a, numbered(1, 10));
     let asked = bench
-        .in_time(duty, "a request to a closed transport", asked)
+        .in_time(requirement, "a request to a closed transport", asked)
         .await?;
-    duty.check(asked.is_err(), "a closed transport answered")?;
+    requirement.check(asked.is_err(), "a closed transport answered")?;
     b.close().await;
     Ok(())
 }
 
-pub(super) async fn peer_closed<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::PeerClosed;
+pub(super) async fn peer_closed<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::PeerClosed;
     let (a, b) = (bench.member().await, bench.member().await);
     let to_b = b.local();
     let closing = async {
-        let held = accepted(duty, &b).await?;
+        let held = accepted(requirement, &b).await?;
         b.close().await;
         Ok(held)
     };
     let both = async { tokio::join!(a.request(&to_b, numbered(1, 10)), closing) };
     let (asked, held) = bench
-        .in_time(duty, "a request to a peer that closed", both)
+        .in_time(requirement, "a request to a peer that closed", both)
         .await?;
     let _held = held?;
-    duty.check(asked.is_err(), "a closed peer answered")?;
+    requirement.check(asked.is_err(), "a closed peer answered")?;
     a.close().await;
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair};
 
-use super::{Broken, Duty, Factory};
+use super::{Factory, Requirement, Violation};
 use crate::{Answer, Inbound, Reply, Transport};
 
 /// The state of a test run.
@@ -35,23 +35,23 @@ impl<'a, F: Factory> Bench<'a, F> {
     /// Awaits a future with the timeout of the factory.
     pub(super) async fn in_time<T>(
         &self,
-        duty: Duty,
+        requirement: Requirement,
         what: &str,
         future: impl Future<Output = T>,
-    ) -> Result<T, Broken> {
-        within(self.factory.patience(), duty, what, future).await
+    ) -> Result<T, Violation> {
+        within(self.factory.timeout(), requirement, what, future).await
     }
 }
 
 pub(super) async fn within<T>(
-    patience: Duration,
-    duty: Duty,
+    timeout: Duration,
+    requirement: Requirement,
     what: &str,
     future: impl Future<Output = T>,
-) -> Result<T, Broken> {
-    tokio::time::timeout(patience, future)
+) -> Result<T, Violation> {
+    tokio::time::timeout(timeout, future)
         .await
-        .map_err(|_| duty.broken(format_args!("{what} timed out")))
+        .map_err(|_| requirement.violation(format_args!("{what} timed out")))
 }
 
 /// A frame that reveals truncation, extension and mixing with others: each byte depends on number and length.
@@ -86,27 +86,30 @@ pub(super) async fn echoing<T: Transport, O>(server: &T, client: impl Future<Out
 
 /// Sends a request and checks that the answer echoes it.
 pub(super) async fn echoed<T: Transport>(
-    duty: Duty,
+    requirement: Requirement,
     asker: &T,
     to: &Contact<T::Address>,
     frame: Bytes,
-) -> Result<Answer, Broken> {
+) -> Result<Answer, Violation> {
     let answer = asker.request(to, frame.clone()).await;
-    let answer = answer.map_err(|error| duty.broken(format_args!("a request failed: {error}")))?;
-    duty.check(answer.frame == frame, "an answer differs from the one sent")?;
+    let answer = answer.map_err(|error| requirement.violation(format_args!("a request failed: {error}")))?;
+    requirement.check(answer.frame == frame, "an answer differs from the one sent")?;
     Ok(answer)
 }
 
 /// The next request, or an error if the transport reports that it is closed.
 pub(super) async fn accepted<T: Transport>(
-    duty: Duty,
+    requirement: Requirement,
     server: &T,
-) -> Result<Inbound<T::Address, T::Reply>, Broken> {
+) -> Result<Inbound<T::Address, T::Reply>, Violation> {
     let inbound = server.accept().await;
-    inbound.ok_or_else(|| duty.broken("accept ended on an open transport"))
+    inbound.ok_or_else(|| requirement.violation("accept ended on an open transport"))
 }
 
 /// The output of [`echoing`], or an error if the server stopped early.
-pub(super) fn served<O>(duty: Duty, outcome: Option<Result<O, Broken>>) -> Result<O, Broken> {
-    outcome.unwrap_or_else(|| Err(duty.broken("accept ended on an open transport")))
+pub(super) fn served<O>(
+    requirement: Requirement,
+    outcome: Option<Result<O, Violation>>,
+) -> Result<O, Violation> {
+    outcome.unwrap_or_else(|| Err(requirement.violation("accept ended on an open transport")))
 }

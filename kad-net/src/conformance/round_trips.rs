@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::exchange::{Bench, accepted, numbered, within};
-use super::{Broken, Duty, Factory};
+use super::{Factory, Requirement, Violation};
 use crate::{Answer, Reply, Transport};
 
 /// How long the peer delays its answer: far above clock differences, but short.
@@ -24,16 +24,18 @@ struct Seen {
     held: Duration,
 }
 
-pub(super) async fn round_trips<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Broken> {
-    let duty = Duty::RoundTrips;
+pub(super) async fn round_trips<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::RoundTrips;
     let mut dial = Duration::MAX;
     for _ in 0..PAIRS {
         let (a, b) = (bench.member().await, bench.member().await);
         let address = b.local().address;
         let started = Instant::now();
-        let known = bench.in_time(duty, "identify", a.identify(&address)).await?;
+        let known = bench
+            .in_time(requirement, "identify", a.identify(&address))
+            .await?;
         dial = dial.min(started.elapsed());
-        known.map_err(|error| duty.broken(format_args!("identify failed: {error}")))?;
+        known.map_err(|error| requirement.violation(format_args!("identify failed: {error}")))?;
         a.close().await;
         b.close().await;
     }
@@ -45,11 +47,11 @@ pub(super) async fn round_trips<F: Factory>(bench: &mut Bench<'_, F>) -> Result<
         for seen in [cold, seen(bench, &a, &b).await?] {
             let Seen { answer, all, held } = seen;
             let (took, warm) = (answer.took, answer.warm);
-            duty.check(
+            requirement.check(
                 held <= took,
                 format_args!("took {took:?} (warm: {warm}), less than the delay of the peer, {held:?}"),
             )?;
-            duty.check(
+            requirement.check(
                 took <= all,
                 format_args!("took {took:?} (warm: {warm}), more than the whole exchange, {all:?}"),
             )?;
@@ -57,7 +59,7 @@ pub(super) async fn round_trips<F: Factory>(bench: &mut Bench<'_, F>) -> Result<
         a.close().await;
         b.close().await;
     }
-    duty.check(
+    requirement.check(
         outside >= dial / 2,
         format_args!(
             "a dial takes {dial:?}, but only {outside:?} of a first exchange was excluded from its round trip"
@@ -66,17 +68,22 @@ pub(super) async fn round_trips<F: Factory>(bench: &mut Bench<'_, F>) -> Result<
 }
 
 /// An exchange with a delayed answer.
-async fn seen<F: Factory>(bench: &Bench<'_, F>, a: &F::Transport, b: &F::Transport) -> Result<Seen, Broken> {
-    let duty = Duty::RoundTrips;
+async fn seen<F: Factory>(
+    bench: &Bench<'_, F>,
+    a: &F::Transport,
+    b: &F::Transport,
+) -> Result<Seen, Violation> {
+    let requirement = Requirement::RoundTrips;
     let to = b.local();
     let ask = async {
         let started = Instant::now();
         let answer = a.request(&to, numbered(1, 100)).await;
-        let answer = answer.map_err(|error| duty.broken(format_args!("a request failed: {error}")))?;
+        let answer =
+            answer.map_err(|error| requirement.violation(format_args!("a request failed: {error}")))?;
         Ok((answer, started.elapsed()))
     };
     let hold = async {
-        let inbound = accepted(duty, b).await?;
+        let inbound = accepted(requirement, b).await?;
         let began = Instant::now();
         tokio::time::sleep(HOLD).await;
         let held = began.elapsed();
@@ -84,6 +91,6 @@ async fn seen<F: Factory>(bench: &Bench<'_, F>, a: &F::Transport, b: &F::Transpo
         Ok(held)
     };
     let both = async { tokio::try_join!(ask, hold) };
-    let ((answer, all), held) = within(bench.factory.patience(), duty, "an exchange", both).await??;
+    let ((answer, all), held) = within(bench.factory.timeout(), requirement, "an exchange", both).await??;
     Ok(Seen { answer, all, held })
 }

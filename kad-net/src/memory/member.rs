@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kad_core::Contact;
 use tokio::sync::{mpsc, watch};
 
 use super::MemoryReply;
 use crate::line::{Line, Queues};
+use crate::mutex::Mutex;
 use crate::{Inbound, TransportStats};
 
 /// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest one is dropped.
@@ -38,7 +38,7 @@ pub(super) struct Member {
     pub(super) inbox: mpsc::Sender<Inbound<SocketAddr, MemoryReply>>,
     state: watch::Sender<State>,
     counted: Mutex<Counted>,
-    queues: Mutex<Queues>,
+    pub(super) queues: Mutex<Queues>,
 }
 
 #[derive(Debug, Default)]
@@ -62,11 +62,6 @@ impl Member {
             counted: Mutex::default(),
             queues: Mutex::new(Queues::new(line)),
         }
-    }
-
-    pub(super) fn queues(&self) -> MutexGuard<'_, Queues> {
-        // No code panics while it holds this lock.
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn state(&self) -> State {
@@ -107,7 +102,7 @@ impl Member {
 
     /// Records a connection to the node with this number.
     pub(super) fn warm(&self, number: u64) -> Warm {
-        let Counted { connected, .. } = &mut *self.lock();
+        let Counted { connected, .. } = &mut *self.counted.lock();
         if connected.contains(&number) {
             return Warm::Known;
         }
@@ -120,23 +115,18 @@ impl Member {
 
     /// Whether the node with this number counts as connected.
     pub(super) fn is_connected_to(&self, number: u64) -> bool {
-        self.lock().connected.contains(&number)
+        self.counted.lock().connected.contains(&number)
     }
 
     pub(super) fn count(&self, change: impl FnOnce(&mut TransportStats)) {
-        change(&mut self.lock().stats);
+        change(&mut self.counted.lock().stats);
     }
 
     pub(super) fn stats(&self) -> TransportStats {
-        let counted = self.lock();
+        let counted = self.counted.lock();
         TransportStats {
             connections: counted.connected.len() as u64,
             ..counted.stats
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Counted> {
-        // No code panics while it holds this lock.
-        self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

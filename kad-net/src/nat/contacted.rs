@@ -1,7 +1,8 @@
-//! Hosts that this node has contacted: that it has dialled, or that have proven their address to it.
+//! Hosts that this node has contacted: it has dialled them, or they have proven their address to it.
 //!
-//! What comes from one of them proves nothing about strangers: the NAT lets it in because we sent there first, whatever
-//! port it comes from. Answers to addresses that may be forged do not count, so forged packets cannot fill the list.
+//! Packets from them do not show that others can reach this node, as a NAT admits hosts to which it has sent packets,
+//! some from any port. Answers to addresses that may be forged do not count, so that forged packets cannot fill the
+//! list.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -11,27 +12,27 @@ use kad_core::{Duration, Instant};
 
 use super::prefix::host;
 
-/// Hosts that are remembered of one span; a node that crawls meets some thousand in that time. With more, everybody
-/// counts as contacted: to forget one would be to be wrong.
+/// Hosts in one period; a crawling node contacts some thousand. Full: all hosts count as contacted, as a forgotten one
+/// could give a wrong proof.
 const MAX_CONTACTED: usize = 16_384;
 
-/// A host counts as contacted for so long at least, and for twice as long at most. NATs forget a UDP flow after two
-/// minutes on Linux, and after five where RFC 4787 (REQ-5) is followed.
+/// Length of a period. A host counts as contacted for one to two periods. NATs forget a UDP flow after two minutes on
+/// Linux, and after five if they follow RFC 4787 (REQ-5).
 const SPAN: Duration = Duration::from_secs(600);
 
-/// Two spans of time, each with its hosts.
+/// The hosts of the current and the last period.
 #[derive(Debug, Default)]
 pub struct Contacted {
     began: Instant,
     current: BTreeSet<IpAddr>,
     last: BTreeSet<IpAddr>,
     last_until: Instant,
-    /// Until then not all are known.
+    /// Until then, hosts may be missing.
     blind_until: Instant,
 }
 
 impl Contacted {
-    /// A host is about to be contacted, or has proven its address.
+    /// Records a host that is about to be contacted or has proven its address.
     pub fn note(&mut self, now: Instant, ip: IpAddr) {
         if now.since(self.began) >= SPAN {
             self.last = mem::take(&mut self.current);
@@ -45,14 +46,14 @@ impl Contacted {
         self.current.insert(host(ip));
     }
 
-    /// Something more is sent to a host: it goes on to count if it did.
+    /// Records a further packet to a host, if the host is listed.
     pub fn note_again(&mut self, now: Instant, ip: IpAddr) {
         if self.lists(now, &host(ip)) {
             self.note(now, ip);
         }
     }
 
-    /// Whether this host may let us in for other reasons than that we can be reached.
+    /// Whether a NAT may admit this host because of earlier packets of this node.
     #[must_use]
     pub fn contains(&self, now: Instant, ip: IpAddr) -> bool {
         now < self.blind_until || self.lists(now, &host(ip))
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_list_takes_everybody_for_contacted_until_it_knows_them_all_again() {
+    fn a_full_list_treats_every_host_as_contacted_until_it_knows_them_all_again() {
         let mut contacted = Contacted::default();
         for n in 0..=MAX_CONTACTED as u32 {
             contacted.note(at(1), ip(n));

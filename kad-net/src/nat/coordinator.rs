@@ -8,20 +8,18 @@
 //! node is introduced at most 12 times in 35 s, so that others cannot keep it punching; a refused peer retries later
 //! or at another relay.
 
-use std::net::IpAddr;
-
 use kad_core::{Duration, Instant, NodeId};
 
-use super::ration::Ration;
+use super::rate_limit::RateLimiter;
 
 /// Introductions within [`ONCE_IN`]; more are refused. Fewer than the relay's sessions.
-const MAX_MEETINGS: usize = 120;
+const MAX_INTRODUCTIONS: usize = 120;
 
 /// Least time between two introductions of one pair, longer than the 30 s for which routers remember an early packet.
 pub const ONCE_IN: Duration = Duration::from_secs(35);
 
 /// Introductions of one node within [`ONCE_IN`]: ten simultaneous visitors and a few retries.
-const MAX_MEETINGS_OF_ONE: usize = 12;
+const MAX_INTRODUCTIONS_OF_PEER: usize = 12;
 
 /// Longest wait before the first punch, which covers round trips that differ by up to 1 s.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
@@ -31,29 +29,14 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 pub struct Party {
     /// Its authenticated id.
     pub id: NodeId,
-    /// The remote address of its connection.
-    pub host: IpAddr,
     /// The round-trip time to it.
     pub rtt: Duration,
-}
-
-/// Tells one of the two peers when to punch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Go {
-    /// The recipient.
-    pub to: NodeId,
-    /// The peer to punch.
-    pub peer: NodeId,
-    /// The observed address of that peer, the only public one that may be punched.
-    pub peer_host: IpAddr,
-    /// Delay before the first punch.
-    pub wait: Duration,
 }
 
 /// Why two peers are not introduced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum NoMeeting {
+pub enum IntroductionError {
     /// Both ids are equal.
     Same,
     /// The pair was introduced recently, or a limit per node or in total is reached.
@@ -63,9 +46,9 @@ pub enum NoMeeting {
 /// Introduces peers to each other, within limits.
 #[derive(Debug)]
 pub struct Coordinator {
-    pairs: Ration<[NodeId; 2]>,
+    pairs: RateLimiter<[NodeId; 2]>,
     /// Two entries for each introduction.
-    parties: Ration<NodeId>,
+    parties: RateLimiter<NodeId>,
 }
 
 impl Default for Coordinator {
@@ -79,36 +62,35 @@ impl Coordinator {
     #[must_use]
     pub const fn new() -> Self {
         Self {
-            pairs: Ration::new(ONCE_IN, MAX_MEETINGS),
-            parties: Ration::new(ONCE_IN, 2 * MAX_MEETINGS),
+            pairs: RateLimiter::new(ONCE_IN, MAX_INTRODUCTIONS),
+            parties: RateLimiter::new(ONCE_IN, 2 * MAX_INTRODUCTIONS),
         }
     }
 
-    /// Returns the messages for both peers, to be sent at once.
+    /// Returns how long each of the two waits before its first punch. Both have to be notified at once.
     ///
     /// # Errors
     /// If a limit is reached or both ids are equal. Nothing has changed then, and only the requesting peer needs an
     /// answer.
-    pub fn introduce(&mut self, now: Instant, one: Party, other: Party) -> Result<[Go; 2], NoMeeting> {
+    pub fn introduce(
+        &mut self,
+        now: Instant,
+        one: Party,
+        other: Party,
+    ) -> Result<[Duration; 2], IntroductionError> {
         if one.id == other.id {
-            return Err(NoMeeting::Same);
+            return Err(IntroductionError::Same);
         }
         let pair = [one.id.min(other.id), one.id.max(other.id)];
-        let has_time = |id: &NodeId| self.parties.has(now, id, MAX_MEETINGS_OF_ONE);
+        let has_time = |id: &NodeId| self.parties.has(now, id, MAX_INTRODUCTIONS_OF_PEER);
         if !self.pairs.has(now, &pair, 1) || !pair.iter().all(has_time) {
-            return Err(NoMeeting::Busy);
+            return Err(IntroductionError::Busy);
         }
         self.pairs.take(now, pair);
         self.parties.take(now, one.id);
         self.parties.take(now, other.id);
         let longest = one.rtt.max(other.rtt);
-        let go = |to: Party, peer: Party| Go {
-            to: to.id,
-            peer: peer.id,
-            peer_host: peer.host.to_canonical(),
-            wait: ((longest - to.rtt) / 2).min(LONGEST_WAIT),
-        };
-        Ok([go(one, other), go(other, one)])
+        Ok([one, other].map(|party| ((longest - party.rtt) / 2).min(LONGEST_WAIT)))
     }
 }
 
@@ -121,7 +103,6 @@ mod tests {
     fn party(n: u64, millis: u64) -> Party {
         Party {
             id: NodeId::from_limbs([n, 0, 0, 0]),
-            host: [8, 8, 8, n as u8].into(),
             rtt: Duration::from_millis(millis),
         }
     }
@@ -133,19 +114,18 @@ mod tests {
     proptest! {
         #[test]
         fn both_begin_at_the_same_moment(near in 0u64..1000, far in 0u64..1000) {
-            let gos = Coordinator::new().introduce(at(0), party(1, near), party(2, far)).unwrap();
+            let waits = Coordinator::new().introduce(at(0), party(1, near), party(2, far)).unwrap();
             let begins = |rtt: u64, wait: Duration| Duration::from_millis(rtt) / 2 + wait;
-            prop_assert_eq!(begins(near, gos[0].wait), begins(far, gos[1].wait));
-            prop_assert_eq!((gos[0].peer_host, gos[1].peer_host), (party(2, 0).host, party(1, 0).host));
+            prop_assert_eq!(begins(near, waits[0]), begins(far, waits[1]));
         }
     }
 
     #[test]
     fn the_wait_for_a_distant_peer_is_bounded() {
-        let gos = Coordinator::new()
+        let waits = Coordinator::new()
             .introduce(at(0), party(1, 1), party(2, 3_600_000))
             .unwrap();
-        assert_eq!(gos.map(|go| go.wait), [LONGEST_WAIT, Duration::ZERO]);
+        assert_eq!(waits, [LONGEST_WAIT, Duration::ZERO]);
     }
 
     #[test]
@@ -166,7 +146,7 @@ mod tests {
         assert_eq!(meetings, [0, 35, 70, 105, 140, 175]);
         assert_eq!(
             coordinator.introduce(at(500), victim, victim),
-            Err(NoMeeting::Same)
+            Err(IntroductionError::Same)
         );
     }
 
@@ -180,9 +160,9 @@ mod tests {
                 .count()
         };
         assert_eq!(met(0, 1..11), 10);
-        assert_eq!(met(1, 11..1000), MAX_MEETINGS_OF_ONE - 10);
+        assert_eq!(met(1, 11..1000), MAX_INTRODUCTIONS_OF_PEER - 10);
         assert_eq!(met(34, 11..1000), 0);
-        assert_eq!(met(36, 11..1000), MAX_MEETINGS_OF_ONE);
+        assert_eq!(met(36, 11..1000), MAX_INTRODUCTIONS_OF_PEER);
     }
 
     #[test]
@@ -193,6 +173,6 @@ mod tests {
                 .introduce(at(1), party(2 * n, 1), party(2 * n + 1, 1))
                 .is_ok()
         });
-        assert_eq!(met.count(), MAX_MEETINGS);
+        assert_eq!(met.count(), MAX_INTRODUCTIONS);
     }
 }

@@ -18,10 +18,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use super::draws::Draws;
+use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, host, site};
-use super::ration::Ration;
+use super::rate_limit::{RateLimiter, TargetLimiter};
 use crate::wire::Scope;
+use crate::wire::reach::ReachRefusal;
 
 /// Size of a probe: its type and the nonce.
 pub const PROBE_BYTES: usize = 1 + 16;
@@ -85,85 +86,17 @@ pub enum Event {
     },
     /// The node moved from a private network to the internet: private targets are removed.
     WentPublic,
-    /// A client asks for a check. One [`Action::Pass`] or [`Action::Refuse`] answers it.
-    Check {
-        /// Identifies the request in the answer.
-        request: u64,
-        /// The authenticated client.
-        client: NodeId,
-        /// The remote address of its connection.
-        observed: IpAddr,
-        /// The address to probe.
-        address: SocketAddr,
-        /// The nonce for the probe.
-        nonce: [u8; 16],
-        /// Size of the request with padding.
-        bytes: usize,
-    },
-    /// A helper asks this node to probe. One [`Action::Accept`] or [`Action::Refuse`] answers it.
-    DialBack {
-        /// Identifies the request in the answer.
-        request: u64,
-        /// The authenticated helper.
-        helper: NodeId,
-        /// The address to probe.
-        address: SocketAddr,
-        /// The nonce for the probe.
-        nonce: [u8; 16],
-        /// Size of the request with padding.
-        bytes: usize,
-    },
     /// The time returned by [`DialBack::poll_timeout`] has come.
     Timeout,
 }
 
-/// Outputs of [`DialBack`].
+/// A probe to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
-    /// Ask a target with a request of [`DIAL_BACK_BYTES`], and tell the client whether it accepted.
-    Pass {
-        /// The request that this answers.
-        request: u64,
-        /// The target to ask.
-        target: NodeId,
-        /// The address to probe.
-        address: SocketAddr,
-        /// The nonce for the probe.
-        nonce: [u8; 16],
-    },
-    /// Tell the helper that the probes are being sent.
-    Accept {
-        /// The request that this answers.
-        request: u64,
-    },
-    /// Refuse a request.
-    Refuse {
-        /// The request that this answers.
-        request: u64,
-        /// The reason.
-        why: Refusal,
-    },
-    /// Send one probe.
-    Probe {
-        /// The destination.
-        to: SocketAddr,
-        /// The nonce.
-        nonce: [u8; 16],
-    },
-}
-
-/// Why a request is refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Refusal {
-    /// The request has fewer bytes than the packets that it would cause.
-    TooSmall,
-    /// The address is not on the client's host, or must not be probed.
-    BadAddress,
-    /// A rate limit is reached; it allows requests again within a minute.
-    Busy,
-    /// No target on a third host is known.
-    NoTarget,
+pub struct Probe {
+    /// The destination.
+    pub to: SocketAddr,
+    /// The nonce.
+    pub nonce: [u8; 16],
 }
 
 /// A server that can be asked to probe.
@@ -178,19 +111,18 @@ struct Target {
 #[derive(Debug)]
 pub struct DialBack {
     scope: Scope,
-    draws: Draws,
+    draws: KeyedRng,
     own_host: Option<IpAddr>,
     targets: Vec<Target>,
-    checked: Ration<NodeId>,
+    checked: RateLimiter<NodeId>,
     /// Probed addresses, and the host of the target.
-    passed: Ration<(SocketAddr, IpAddr)>,
+    passed: RateLimiter<(SocketAddr, IpAddr)>,
     /// Requests to targets.
-    asked: Ration<NodeId>,
-    dialled: Ration<NodeId>,
-    hosts: Ration<IpAddr>,
-    sites: Ration<IpAddr>,
+    asked: RateLimiter<NodeId>,
+    dialled: RateLimiter<NodeId>,
+    probed: TargetLimiter,
     /// Pending probes by due time; the rate limits bound their number.
-    due: VecDeque<(Instant, SocketAddr, [u8; 16])>,
+    due: VecDeque<(Instant, Probe)>,
 }
 
 impl DialBack {
@@ -199,22 +131,20 @@ impl DialBack {
     pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
-            draws: Draws::new(seed, "nautilus-kad 2026-11 dial back"),
+            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 dial back"),
             own_host: None,
             targets: Vec::new(),
-            checked: Ration::new(MINUTE, MAX_PER_MINUTE),
-            passed: Ration::new(MINUTE, MAX_PER_MINUTE),
-            asked: Ration::new(MINUTE, MAX_PER_MINUTE),
-            dialled: Ration::new(MINUTE, MAX_PER_MINUTE),
-            hosts: Ration::new(MINUTE, MAX_PER_MINUTE),
-            sites: Ration::new(MINUTE, MAX_PER_MINUTE),
+            checked: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
+            passed: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
+            asked: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
+            dialled: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
+            probed: TargetLimiter::new(MINUTE, MAX_PER_HOST, MAX_PER_SITE, MAX_PER_MINUTE),
             due: VecDeque::new(),
         }
     }
 
-    /// Handles one event and appends the resulting actions to `out`: at most two, and after a timeout the due probes,
-    /// at most three for each request of the last second.
-    pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
+    /// Handles one event and appends the due probes to `out`: at most three for each request of the last second.
+    pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Probe>) {
         match event {
             Event::TargetKnown { target, ip, dialled } => {
                 self.targets.retain(|known| known.id != target);
@@ -229,44 +159,9 @@ impl DialBack {
                 (self.scope, self.own_host) = (Scope::Global, None);
                 self.targets.retain(|target| Scope::Global.admits_host(target.ip));
             }
-            Event::Check {
-                request,
-                client,
-                observed,
-                address,
-                nonce,
-                bytes,
-            } => {
-                let target = self.may_pass(now, client, observed, address, bytes);
-                out.push(match target {
-                    Ok(target) => Action::Pass {
-                        request,
-                        target,
-                        address,
-                        nonce,
-                    },
-                    Err(why) => Action::Refuse { request, why },
-                });
-            }
-            Event::DialBack {
-                request,
-                helper,
-                address,
-                nonce,
-                bytes,
-            } => match self.may_probe(now, helper, address, bytes) {
-                Ok(()) => {
-                    out.push(Action::Accept { request });
-                    out.push(Action::Probe { to: address, nonce });
-                    let later = PROBES.iter().skip(1).map(|after| (now + *after, address, nonce));
-                    self.due.extend(later);
-                    self.due.make_contiguous().sort_by_key(|(at, ..)| *at);
-                }
-                Err(why) => out.push(Action::Refuse { request, why }),
-            },
             Event::Timeout => {
-                while let Some((_, to, nonce)) = self.due.pop_front_if(|(at, ..)| *at <= now) {
-                    out.push(Action::Probe { to, nonce });
+                while let Some((_, probe)) = self.due.pop_front_if(|(at, _)| *at <= now) {
+                    out.push(probe);
                 }
             }
         }
@@ -275,30 +170,34 @@ impl DialBack {
     /// When the next probe is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.due.front().map(|(at, ..)| *at)
+        self.due.front().map(|(at, _)| *at)
     }
 
-    /// Chooses the target for a request that passes all checks.
-    fn may_pass(
+    /// A client, whose connection comes from `observed`, asks for a check of `address` with a request of this
+    /// number of `bytes`. Returns the target to ask with a request of [`DIAL_BACK_BYTES`]; the client learns whether it accepted.
+    ///
+    /// # Errors
+    /// The refusal for the client.
+    pub fn check(
         &mut self,
         now: Instant,
         client: NodeId,
         observed: IpAddr,
         address: SocketAddr,
         bytes: usize,
-    ) -> Result<NodeId, Refusal> {
+    ) -> Result<NodeId, ReachRefusal> {
         if bytes < CHECK_BYTES {
-            return Err(Refusal::TooSmall);
+            return Err(ReachRefusal::TooSmall);
         }
         if observed.to_canonical() != address.ip().to_canonical() || !self.scope.admits(address) {
-            return Err(Refusal::BadAddress);
+            return Err(ReachRefusal::BadAddress);
         }
         if !self.checked.has(now, &client, MAX_PER_PEER) {
-            return Err(Refusal::Busy);
+            return Err(ReachRefusal::Busy);
         }
         let target = self
             .choose_target(now, client, address)
-            .ok_or(Refusal::NoTarget)?;
+            .ok_or(ReachRefusal::NoTarget)?;
         self.checked.take(now, client);
         self.passed.take(now, (address, host(target.ip)));
         self.asked.take(now, target.id);
@@ -346,29 +245,32 @@ impl DialBack {
         Some(best[self.draws.pick(best.len())?].0)
     }
 
-    fn may_probe(
+    /// A helper asks this node to probe an address. The first probe is due at once.
+    ///
+    /// # Errors
+    /// The refusal for the helper.
+    pub fn dial_back(
         &mut self,
         now: Instant,
         helper: NodeId,
-        address: SocketAddr,
+        probe: Probe,
         bytes: usize,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ReachRefusal> {
+        let address = probe.to;
         if bytes < DIAL_BACK_BYTES {
-            return Err(Refusal::TooSmall);
+            return Err(ReachRefusal::TooSmall);
         }
         if !self.scope.admits(address) {
-            return Err(Refusal::BadAddress);
+            return Err(ReachRefusal::BadAddress);
         }
-        let (host, site) = (host(address.ip()), site(address.ip(), self.scope));
-        let granted = self.dialled.has(now, &helper, MAX_PER_PEER)
-            && self.hosts.has(now, &host, MAX_PER_HOST)
-            && self.sites.has(now, &site, MAX_PER_SITE);
+        let granted =
+            self.dialled.has(now, &helper, MAX_PER_PEER) && self.probed.take(now, address.ip(), self.scope);
         if !granted {
-            return Err(Refusal::Busy);
+            return Err(ReachRefusal::Busy);
         }
         self.dialled.take(now, helper);
-        self.hosts.take(now, host);
-        self.sites.take(now, site);
+        self.due.extend(PROBES.map(|after| (now + after, probe)));
+        self.due.make_contiguous().sort_by_key(|(at, _)| *at);
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ use kad_core::Instant;
 use self::expiry::Flows;
 pub use self::filtering::Filtering;
 pub use self::mapping::Mapping;
-use self::poisoning::Uninvited;
+use self::poisoning::UnsolicitedSenders;
 use super::observation::NatClass;
 
 /// Types of NAT and firewall, named as in the tests that run on Linux routers.
@@ -108,7 +108,7 @@ pub struct Nat {
     /// Whether [`PORT`] is forwarded, by configuration or a port mapping protocol.
     forwarded: bool,
     flows: Flows,
-    uninvited: Uninvited,
+    uninvited: UnsolicitedSenders,
     /// Number of the external port given last, for endpoint-dependent mapping.
     given: u16,
 }
@@ -122,7 +122,7 @@ impl Nat {
             ip,
             forwarded: false,
             flows: Flows::new(),
-            uninvited: Uninvited::new(),
+            uninvited: UnsolicitedSenders::new(),
             given: 0,
         }
     }

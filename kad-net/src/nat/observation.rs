@@ -34,7 +34,7 @@ const LIFETIME: Duration = Duration::from_secs(30 * 60);
 
 /// One IP family of one bound socket. A dual-stack socket has two, each with its own NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct LocalSocket {
     /// The local port of the socket.
     pub port: u16,
     /// The IP family.
@@ -77,9 +77,9 @@ pub enum Event {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// The candidates or the NAT class changed.
-    Changed(Place),
+    Changed(LocalSocket),
     /// Most observers see another host than before: results of reachability checks are void.
-    Moved(Place),
+    Moved(LocalSocket),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -103,7 +103,7 @@ struct Votes {
 #[derive(Debug)]
 pub struct Observations {
     scope: Scope,
-    places: BTreeMap<Place, Votes>,
+    places: BTreeMap<LocalSocket, Votes>,
     ignored: u64,
 }
 
@@ -119,7 +119,7 @@ impl Observations {
         }
     }
 
-    /// Handles one event and appends the resulting actions to `out`: at most two for each [`Place`].
+    /// Handles one event and appends the resulting actions to `out`: at most two for each [`LocalSocket`].
     pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
         match event {
             Event::Vote { port, observer, seen } => self.on_vote(now, port, observer, seen, out),
@@ -144,13 +144,13 @@ impl Observations {
 
     /// Addresses on which a quorum agrees, most votes first; at most three.
     #[must_use]
-    pub fn candidates(&self, place: Place) -> &[SocketAddr] {
+    pub fn candidates(&self, place: LocalSocket) -> &[SocketAddr] {
         self.places.get(&place).map_or(&[], |votes| &votes.candidates)
     }
 
     /// The class of the NAT in front of this socket and family.
     #[must_use]
-    pub fn class(&self, place: Place) -> NatClass {
+    pub fn class(&self, place: LocalSocket) -> NatClass {
         self.places
             .get(&place)
             .map_or_else(NatClass::default, |votes| votes.class)
@@ -175,7 +175,7 @@ impl Observations {
     }
 
     /// Sockets and families that have votes.
-    pub fn places(&self) -> impl Iterator<Item = Place> {
+    pub fn places(&self) -> impl Iterator<Item = LocalSocket> {
         self.places.keys().copied()
     }
 
@@ -185,7 +185,7 @@ impl Observations {
         self.ignored
     }
 
-    fn forget(&mut self, is_void: impl Fn(&Place) -> bool, out: &mut Vec<Action>) {
+    fn forget(&mut self, is_void: impl Fn(&LocalSocket) -> bool, out: &mut Vec<Action>) {
         let gone = self.places.extract_if(.., |place, _| is_void(place));
         let known = gone.filter(|(_, votes)| !votes.says_nothing());
         out.extend(known.map(|(place, _)| Action::Changed(place)));
@@ -204,7 +204,7 @@ impl Observations {
             && seen.port() != 0
             && self.scope.admits_host(observer)
             && self.scope.admits_host(seen.ip());
-        let place = Place { port, family };
+        let place = LocalSocket { port, family };
         let has_room = self.places.contains_key(&place) || self.places.len() < MAX_PLACES;
         if !(sensible && has_room) {
             self.ignored += 1;
@@ -233,7 +233,7 @@ impl Votes {
     }
 
     /// Recounts the votes.
-    fn count(&mut self, place: Place, out: &mut Vec<Action>) {
+    fn count(&mut self, place: LocalSocket, out: &mut Vec<Action>) {
         // For each address: votes, whether it is the current first candidate (which wins a tie), index of its newest
         // vote.
         let mut tally: BTreeMap<SocketAddr, (usize, bool, usize)> = BTreeMap::new();

@@ -22,6 +22,14 @@ impl Family {
             IpAddr::V6(_) => Self::V6,
         }
     }
+
+    /// The other family.
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::V4 => Self::V6,
+            Self::V6 => Self::V4,
+        }
+    }
 }
 
 fn masked(ip: IpAddr, v4_bits: u32, v6_bits: u32) -> IpAddr {

@@ -88,7 +88,7 @@ pub struct Setup {
 /// Why no attempt is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Hopeless {
+pub enum PunchImpossible {
     /// Neither peer can predict the port from which its packets will arrive.
     #[error("both NATs give every destination another port")]
     BothEndpointDependent,
@@ -137,12 +137,12 @@ impl Punch {
     ///
     /// # Errors
     /// If hole punching cannot succeed, so that only the relay remains.
-    pub fn new(mut setup: Setup, now: Instant) -> Result<Self, Hopeless> {
+    pub fn new(mut setup: Setup, now: Instant) -> Result<Self, PunchImpossible> {
         if [setup.own_class, setup.peer_class] == [NatClass::EndpointDependent; 2] {
-            return Err(Hopeless::BothEndpointDependent);
+            return Err(PunchImpossible::BothEndpointDependent);
         }
         if setup.targets.is_empty() {
-            return Err(Hopeless::NoTarget);
+            return Err(PunchImpossible::NoTarget);
         }
         setup.targets.truncate(MAX_TARGETS);
         let until = setup.asks.then(|| now + GO_WITHIN);
@@ -172,7 +172,6 @@ impl Punch {
             Event::Connected { by } => self.on_connected(by, out),
             Event::Closed { by } => self.on_closed(now, by, out),
             Event::NetworkChanged => self.on_network_change(now, out),
-            Event::Targets(targets) => self.on_targets(now, targets),
             Event::Timeout => self.on_timeout(now, out),
         }
     }
@@ -314,19 +313,6 @@ impl Punch {
         // Routers of the previous network do not matter any more.
         self.sent = None;
         self.fall_silent(now, SILENCE);
-    }
-
-    fn on_targets(&mut self, now: Instant, targets: [Option<SocketAddr>; MAX_TARGETS]) {
-        let targets: Vec<_> = targets.into_iter().flatten().collect();
-        if targets.is_empty() || targets == self.setup.targets {
-            return;
-        }
-        self.setup.targets = targets;
-        self.missed = 0;
-        // New addresses end a long pause, but not the silence after a round.
-        if let State::Silent { .. } = self.state {
-            self.fall_silent(now, SILENCE);
-        }
     }
 
     fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {

@@ -26,13 +26,13 @@ use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use self::address::{Change, Proving};
+use self::address::{AddressCheck, Change};
 pub use self::config::{ReachabilityConfig, Role, RoleChoice};
-pub use self::events::{Action, Event, Prospect};
+pub use self::events::{Action, Event, ProbeProgress};
 use self::grouping::Grouping;
-use super::draws::Draws;
+use super::keyed_rng::KeyedRng;
 use super::prefix::Family;
-use super::ration::Ration;
+use super::rate_limit::RateLimiter;
 use crate::wire::Scope;
 
 /// Addresses under test: three observed ones of each family. Further ones are ignored.
@@ -79,10 +79,10 @@ struct Helper {
 pub struct Reachability {
     config: ReachabilityConfig,
     scope: Scope,
-    draws: Draws,
+    draws: KeyedRng,
     helpers: Vec<Helper>,
-    addresses: Vec<Proving>,
-    asked: Ration<NodeId>,
+    addresses: Vec<AddressCheck>,
+    asked: RateLimiter<NodeId>,
     role: Role,
     /// Reachable without proof: the first node of a network, or a node outside of the internet.
     presumed: bool,
@@ -106,10 +106,10 @@ impl Reachability {
         Self {
             config,
             scope,
-            draws: Draws::new(seed, "nautilus-kad 2026-11 reachability"),
+            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 reachability"),
             helpers: Vec::new(),
             addresses: Vec::new(),
-            asked: Ration::new(MINUTE, ASKED_OF_ALL),
+            asked: RateLimiter::new(MINUTE, ASKED_OF_ALL),
             role,
             presumed,
             called_from_internet: false,
@@ -128,9 +128,9 @@ impl Reachability {
             Event::Probed {
                 from,
                 nonce,
-                stranger,
-            } => self.on_probe(now, from, nonce, stranger, out),
-            Event::Called { from, stranger } => self.on_call(now, from, stranger, out),
+                is_unsolicited,
+            } => self.on_probe(now, from, nonce, is_unsolicited, out),
+            Event::Called { from, is_unsolicited } => self.on_call(now, from, is_unsolicited, out),
             Event::Dialled { to } => self.on_dialled(to, out),
             Event::FamilyChanged(family) => {
                 self.forget(|address| Family::of(address.ip()) == family, out);
@@ -150,13 +150,13 @@ impl Reachability {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let hold = self.config.hold;
         let waits = self.role == Role::Client && self.config.role == RoleChoice::Auto;
-        let held = |proving: &Proving| {
+        let held = |proving: &AddressCheck| {
             proving
                 .reachable_since()
                 .filter(|_| waits)
                 .map(|since| since + hold)
         };
-        let due = |proving: &Proving| held(proving).into_iter().chain([proving.due()]).min();
+        let due = |proving: &AddressCheck| held(proving).into_iter().chain([proving.due()]).min();
         self.addresses.iter().filter_map(due).min()
     }
 
@@ -187,23 +187,26 @@ impl Reachability {
     /// Whether any address is proven reachable or unreachable.
     #[must_use]
     pub fn is_decided(&self) -> bool {
-        let decided = |proving: &Proving| proving.is_reachable() || proving.is_unreachable();
+        let decided = |proving: &AddressCheck| proving.is_reachable() || proving.is_unreachable();
         self.addresses.iter().any(decided)
     }
 
     /// What a joining node can expect while no address is proven: the best value of all addresses.
     #[must_use]
-    pub fn prospect(&self, now: Instant) -> Prospect {
-        let prospects = self.addresses.iter().map(|proving| proving.prospect(now));
+    pub fn probe_progress(&self, now: Instant) -> ProbeProgress {
+        let prospects = self.addresses.iter().map(|proving| proving.probe_progress(now));
         prospects.max().unwrap_or_default()
     }
 
     fn forget(&mut self, is_void: impl Fn(SocketAddr) -> bool, out: &mut Vec<Action>) {
         let gone = self.addresses.extract_if(.., |proving| is_void(proving.address));
-        out.extend(gone.filter(Proving::is_reachable).map(|proving| Action::Proven {
-            address: proving.address,
-            reachable: false,
-        }));
+        out.extend(
+            gone.filter(AddressCheck::is_reachable)
+                .map(|proving| Action::Proven {
+                    address: proving.address,
+                    reachable: false,
+                }),
+        );
     }
 
     fn needs_no_proof(&self) -> bool {
@@ -217,7 +220,7 @@ impl Reachability {
             let address = SocketAddr::new(address.ip().to_canonical(), address.port());
             let known = self.addresses.iter().any(|proving| proving.address == address);
             if !known && self.addresses.len() < MAX_CHECKED && self.scope.admits(address) {
-                self.addresses.push(Proving::new(address, now));
+                self.addresses.push(AddressCheck::new(address, now));
             }
         }
     }
@@ -265,7 +268,7 @@ impl Reachability {
         now: Instant,
         from: SocketAddr,
         nonce: [u8; 16],
-        stranger: bool,
+        is_unsolicited: bool,
         out: &mut Vec<Action>,
     ) {
         let grouping = self.grouping(Family::of(from.ip()));
@@ -274,7 +277,7 @@ impl Reachability {
         };
         let helper = proving.helper_at().map(|helper| grouping.of(helper));
         // A target in the same group as the helper proves no more than the helper itself.
-        if !stranger || helper == Some(grouping.of(from.ip())) {
+        if !is_unsolicited || helper == Some(grouping.of(from.ip())) {
             self.void += 1;
             proving.void(now, &mut self.draws);
             return;
@@ -284,10 +287,10 @@ impl Reachability {
     }
 
     /// Handles an unsolicited connection. With several addresses of this family, the one that it used is unknown.
-    fn on_call(&mut self, now: Instant, from: SocketAddr, stranger: bool, out: &mut Vec<Action>) {
+    fn on_call(&mut self, now: Instant, from: SocketAddr, is_unsolicited: bool, out: &mut Vec<Action>) {
         let family = Family::of(from.ip());
-        self.called_from_internet |= stranger && Scope::Global.admits_host(from.ip());
-        if !stranger || !self.scope.admits_host(from.ip()) {
+        self.called_from_internet |= is_unsolicited && Scope::Global.admits_host(from.ip());
+        if !is_unsolicited || !self.scope.admits_host(from.ip()) {
             self.void += 1;
             return;
         }
@@ -308,11 +311,11 @@ impl Reachability {
             return;
         }
         self.scope = Scope::Global;
-        let private = |proving: &mut Proving| !Scope::Global.admits(proving.address);
+        let private = |proving: &mut AddressCheck| !Scope::Global.admits(proving.address);
         let gone = self
             .addresses
             .extract_if(.., private)
-            .filter(Proving::is_reachable);
+            .filter(AddressCheck::is_reachable);
         out.extend(gone.map(|proving| Action::Proven {
             address: proving.address,
             reachable: false,
@@ -411,9 +414,13 @@ impl Reachability {
         if self.config.role != RoleChoice::Auto || self.needs_no_proof() {
             return;
         }
-        let since = self.addresses.iter().filter_map(Proving::reachable_since).min();
+        let since = self
+            .addresses
+            .iter()
+            .filter_map(AddressCheck::reachable_since)
+            .min();
         // A presumption holds until it is disproved.
-        self.presumed &= since.is_none() && !self.addresses.iter().any(Proving::is_unreachable);
+        self.presumed &= since.is_none() && !self.addresses.iter().any(AddressCheck::is_unreachable);
         let role = match since {
             _ if self.presumed => Role::Server,
             Some(since) if now.since(since) >= self.config.hold => Role::Server,

@@ -1,14 +1,14 @@
-//! Relaying for others: who may have what forwarded, and how much.
+//! Relays for other nodes: which datagrams are forwarded, and within which limits (Circuit Relay v2).
 //!
-//! A peer that cannot be dialled *reserves* a place over its own connection, and others open *sessions* to it. A
-//! session has two legs, each the address of an authenticated connection; datagrams between them are forwarded one to
-//! one, unread.
+//! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *sessions* to it. A
+//! session has two ends (`legs`), the addresses of two authenticated connections. Datagrams between them are forwarded
+//! one to one and unread.
 //!
-//! Nobody can make an amplifier or an open proxy of it. A datagram creates nothing: it is forwarded if its session
-//! exists and it comes from one of the two legs, or else dropped without an answer. A leg moves only when the peer's
-//! own connection does. Everything else, the number of places, of sessions, of bytes, and how many of them in a second,
-//! is limited; datagrams over a limit are dropped, never queued. When all reservations or all sessions are taken, the
-//! address group with the most gives one up to a newcomer whose group has fewer ([`first_to_leave`]).
+//! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its session
+//! exists and it comes from one of the two ends, and otherwise dropped without an answer. The address of an end changes
+//! only with the connection of the peer. Reservations, sessions, bytes and rates are limited. Datagrams over a limit
+//! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most gives
+//! one up to a newcomer whose group has fewer ([`first_to_leave`]).
 
 mod bucket;
 mod config;
@@ -18,38 +18,37 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::{Duration, Instant, NodeId, Source, first_to_leave};
+use kad_core::{Duration, Instant, NodeId, Source, first_to_leave, has_share};
 
 use self::bucket::Bucket;
 pub use self::config::RelayConfig;
 pub use self::events::{Action, End, Event, Reason, Refusal, Verdict};
-use super::draws::Draws;
-use super::ration::Ration;
+use super::keyed_rng::KeyedRng;
+use super::rate_limit::RateLimiter;
 
-/// Places at most, whatever is configured: each is a connection that is kept.
+/// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;
 
-/// Sessions at most, whatever is configured: each forwarded datagram looks its own up.
+/// Upper limit of sessions for any configuration, as each datagram looks up its session.
 const MAX_SESSIONS: usize = 256;
 
-/// The largest datagram that is forwarded, without the header of the relay. Larger ones do not fit through the
-/// internet, and are dropped.
+/// The largest datagram that is forwarded, without the header of the relay. Larger ones are dropped, as they do not
+/// pass the internet.
 pub const MAX_DATAGRAM: usize = 1500;
 
-/// Sessions in a minute, of all peers; more are refused. Sixteen at a time, each of four seconds.
+/// Sessions that all peers may open per minute: 16 concurrent ones of four seconds each. More are refused.
 const MAX_OPENED: usize = 240;
 
-/// Sessions that one peer opens in a minute. Who connects to somebody needs one, and one more when that is lost.
+/// Sessions that one peer may open per minute. A connection needs one, and another one when that is lost.
 const MAX_OPENED_BY_PEER: usize = 20;
 
-/// Sessions that are opened to one peer in a minute, whoever does: each makes it listen, so that sessions that are
-/// opened and closed at once would keep it busy.
+/// Sessions that all others may open to one peer per minute, as each costs that peer a notification.
 const MAX_OPENED_TO_PEER: usize = 60;
 
-/// What these are counted over.
+/// The window of these limits.
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Names a session on the wire. Drawn at random, so that nobody who is not in it can name one.
+/// Identifies a session on the wire. Random, so that others cannot guess it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub u64);
 
@@ -57,17 +56,17 @@ pub struct SessionId(pub u64);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayStats {
-    /// Peers that have a place now.
+    /// Current reservations.
     pub reservations: usize,
-    /// Sessions now.
+    /// Current sessions.
     pub sessions: usize,
-    /// Datagrams that were forwarded.
+    /// Forwarded datagrams.
     pub forwarded: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// Datagrams that were dropped.
+    /// Dropped datagrams.
     pub dropped: u64,
-    /// Requests that were refused.
+    /// Refused requests.
     pub refused: u64,
 }
 
@@ -79,52 +78,52 @@ struct Reservation {
 
 #[derive(Debug)]
 struct Session {
-    /// Who opened it, and with whom.
+    /// The peer that opened it, and the one with the reservation.
     peers: [NodeId; 2],
     legs: [SocketAddr; 2],
     until: Instant,
+    last_used: Instant,
     /// Bytes from each of them.
     used: [u64; 2],
     spent: bool,
     bucket: Bucket,
 }
 
-/// A node that relays for others.
+/// The relay of a node.
 #[derive(Debug)]
 pub struct Relay {
     config: RelayConfig,
-    draws: Draws,
+    draws: KeyedRng,
     reservations: BTreeMap<NodeId, Reservation>,
     sessions: BTreeMap<SessionId, Session>,
-    openers: Ration<NodeId>,
-    called: Ration<NodeId>,
+    /// The peers of recent sessions, and the host that opened each.
+    opened: RateLimiter<([NodeId; 2], Source)>,
     bucket: Bucket,
     stats: RelayStats,
 }
 
 impl Relay {
-    /// Relays for nobody yet. The seed must be secret.
+    /// Begins without reservations. The seed must be secret.
     #[must_use]
     pub fn new(config: RelayConfig, seed: &[u8; 32], now: Instant) -> Self {
         Self {
             bucket: Bucket::new(config.rate, now),
-            draws: Draws::new(seed, "nautilus-kad 2026-11 relay sessions"),
+            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
             reservations: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            openers: Ration::new(MINUTE, MAX_OPENED),
-            called: Ration::new(MINUTE, MAX_OPENED),
+            opened: RateLimiter::new(MINUTE, MAX_OPENED),
             stats: RelayStats::default(),
             config,
         }
     }
 
-    /// Takes one event and appends what follows to `out`: an answer, and the end of each session that is over.
+    /// Handles one event and appends the actions to `out`: an answer, and one for each closed session.
     pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        // What has run out is over before anything else, whenever the timer comes.
+        // Expired reservations and sessions end first, however late the timer is.
         self.expire(now, out);
         match event {
             Event::Reserve { peer, leg, relayed } => self.on_reserve(now, peer, leg, relayed, out),
-            // Sessions that run need no place, only both connections: they may carry what has no better path.
+            // Sessions continue without the reservation, as they may carry connections without a better path.
             Event::Release { peer } => drop(self.reservations.remove(&peer)),
             Event::Gone { peer } => {
                 self.reservations.remove(&peer);
@@ -148,8 +147,7 @@ impl Relay {
         }
     }
 
-    /// What to do with a datagram that came from somewhere and names a session. It changes counters and budgets, and
-    /// creates nothing.
+    /// Decides about a datagram of a session. Changes counters and budgets only.
     #[must_use]
     pub fn forward(&mut self, now: Instant, session: SessionId, from: SocketAddr, bytes: usize) -> Verdict {
         match self.judge(now, session, from, bytes) {
@@ -165,36 +163,48 @@ impl Relay {
         }
     }
 
-    /// When the next place or session runs out.
+    /// When the next reservation or session expires.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let places = self.reservations.values().map(|reservation| reservation.until);
         places.chain(self.sessions.values().map(Session::ends)).min()
     }
 
-    /// Whether a peer has a place.
+    /// Whether a peer has a reservation.
     #[must_use]
-    pub fn has_place(&self, peer: NodeId) -> bool {
+    pub fn has_reservation(&self, peer: NodeId) -> bool {
         self.reservations.contains_key(&peer)
     }
 
-    /// Whether a peer has a place or is in a session: whether its connection has to be kept.
+    /// The address of a peer with a reservation.
+    #[must_use]
+    pub fn address_of(&self, peer: NodeId) -> Option<SocketAddr> {
+        self.reservations.get(&peer).map(|reservation| reservation.leg)
+    }
+
+    /// The configuration.
+    #[must_use]
+    pub const fn config(&self) -> &RelayConfig {
+        &self.config
+    }
+
+    /// Whether a peer has a reservation or a session, so that its connection has to stay open.
     #[must_use]
     pub fn knows(&self, peer: NodeId) -> bool {
-        self.has_place(peer)
+        self.has_reservation(peer)
             || self
                 .sessions
                 .values()
                 .any(|session| session.peers.contains(&peer))
     }
 
-    /// Between whom a session is: who opened it, and with whom.
+    /// The ends of a session: the peer that opened it, and the one with the reservation.
     #[must_use]
     pub fn between(&self, session: SessionId) -> Option<[NodeId; 2]> {
         self.sessions.get(&session).map(|session| session.peers)
     }
 
-    /// What it has counted.
+    /// Its counters.
     #[must_use]
     pub fn stats(&self) -> RelayStats {
         RelayStats {
@@ -237,6 +247,7 @@ impl Relay {
         session.bucket.take(now, size);
         self.bucket.take(now, size);
         session.used[side] += size;
+        session.last_used = now;
         Ok(session.legs[1 - side])
     }
 
@@ -260,7 +271,7 @@ impl Relay {
             let Some(leaver) = leaver(held, leg) else {
                 return self.refuse(peer, Refusal::Full, out);
             };
-            // It learns so with its next packet, and reserves elsewhere. Its sessions go on.
+            // It learns of it by its next refresh, and reserves elsewhere. Its sessions continue.
             self.reservations.remove(&leaver);
         }
         let lifetime = self.config.reservation;
@@ -291,7 +302,7 @@ impl Relay {
         }
     }
 
-    /// The address of whom the session is to be with, and the session that ends for it if all are taken.
+    /// The address of the other end, and the session that gives way if all are taken.
     fn may_open(
         &self,
         now: Instant,
@@ -303,31 +314,37 @@ impl Relay {
         if peer == to || canonical(leg) == other {
             return Err(Refusal::Same);
         }
-        let granted =
-            self.openers.has(now, &peer, MAX_OPENED_BY_PEER) && self.called.has(now, &to, MAX_OPENED_TO_PEER);
+        let (recent, host) = (|| self.opened.grants(now), Source::of_host(leg.ip()));
+        let to_target = recent().filter(|(peers, _)| peers[1] == to);
+        let granted = recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
+            && has_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
+            && has_share(recent().map(|(_, host)| *host), host, MAX_OPENED);
         if !granted {
-            return Err(Refusal::TooOften);
+            return Err(Refusal::RateLimited);
         }
         let count = |like: &dyn Fn(&Session) -> bool| self.sessions.values().filter(|it| like(it)).count();
         let room = count(&|session| session.peers == [peer, to]) < self.config.sessions_per_pair
-            // Apart: else whoever has somebody called often would keep it from calling anybody.
-            && count(&|session| session.peers[0] == peer) < self.config.sessions_per_opener
-            && count(&|session| session.peers[1] == to) < self.config.sessions_per_target;
+            // Separate limits, so that sessions to a peer do not keep it from opening its own.
+            && count(&|session| session.peers[0] == peer) < self.config.sessions_per_opener;
         if !room {
             return Err(Refusal::Full);
         }
-        if self.sessions.len() < self.config.sessions.min(MAX_SESSIONS) {
+        let is_target_full = count(&|session| session.peers[1] == to) >= self.config.sessions_per_target;
+        if !is_target_full && self.sessions.len() < self.config.sessions.min(MAX_SESSIONS) {
             return Ok((other, None));
         }
-        let held = self.sessions.iter();
-        let held = held.map(|(id, held)| (*id, Source::of_host(held.legs[0].ip()), held.until));
+        let held = self
+            .sessions
+            .iter()
+            .filter(|(_, held)| !is_target_full || held.peers[1] == to);
+        let held = held.map(|(id, held)| (*id, Source::of_host(held.legs[0].ip()), held.last_used));
         leaver(held, leg)
             .map(|leaver| (other, Some(leaver)))
             .ok_or(Refusal::Full)
     }
 
     fn open(&mut self, now: Instant, peers: [NodeId; 2], legs: [SocketAddr; 2], out: &mut Vec<Action>) {
-        // One in use is drawn once in 2^56 times; then the next one is not.
+        // An id in use is drawn about once in 2^56 times.
         let mut id = SessionId(self.draws.next_u64());
         while self.sessions.contains_key(&id) {
             id = SessionId(self.draws.next_u64());
@@ -336,14 +353,14 @@ impl Relay {
             peers,
             legs: legs.map(canonical),
             until: now + self.config.session,
+            last_used: now,
             used: [0; 2],
             spent: false,
             bucket: Bucket::new(self.config.session_rate, now),
         };
         self.sessions.insert(id, session);
         let [from, to] = peers;
-        self.openers.take(now, from);
-        self.called.take(now, to);
+        self.opened.take(now, (peers, Source::of_host(legs[0].ip())));
         out.push(Action::Opened {
             session: id,
             from,
@@ -363,7 +380,7 @@ impl Relay {
                 }
             }
         }
-        // Where both ends are at one address, nobody can tell who sends.
+        // With one address for both ends, the direction of a datagram is unknown.
         self.end(
             |_, session| (session.legs[0] == session.legs[1]).then_some(End::Gone),
             out,
@@ -398,14 +415,14 @@ impl Relay {
 }
 
 impl Session {
-    /// One that is spent is to be ended at once.
+    /// At once if its bytes are used up.
     const fn ends(&self) -> Instant {
         if self.spent { Instant::ZERO } else { self.until }
     }
 }
 
-/// Which of these gives way to a newcomer from this address, the oldest first; `None` if no group has more than the
-/// newcomer's would.
+/// Which of these gives way to a newcomer from this address, the longest idle first; `None` if no address group has more than
+/// that of the newcomer would have.
 fn leaver<T: Clone>(
     held: impl Iterator<Item = (T, Source, Instant)> + Clone,
     newcomer: SocketAddr,

@@ -1,16 +1,16 @@
 //! Relay reservations of a node in client mode (Circuit Relay v2).
 //!
 //! A node reserves at a few relays in different subnets, nearest by round-trip time. Distance of ids does not count:
-//! ids can be chosen, and a relay learns who connects to its clients. Reservations are renewed at half of their
+//! ids can be chosen, and a relay learns which peers connect to its clients. Reservations are renewed at half of their
 //! lifetime. A relay that disconnects or refuses is replaced. A busy relay is asked again after a short backoff while
 //! the next one is tried, and its reservation stays valid until it expires. If relays of both IP families are known,
 //! one reservation is in each, because callers may have only one family.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use super::draws::Draws;
+use super::keyed_rng::KeyedRng;
 use super::prefix::{Family, site};
 use crate::wire::Scope;
 
@@ -51,8 +51,10 @@ pub enum Event {
     RelayKnown {
         /// Its id.
         relay: NodeId,
-        /// Its address.
-        ip: IpAddr,
+        /// Its address, to which the reservation connects. It does not change while there is a reservation.
+        at: SocketAddr,
+        /// Its address in the other IP family.
+        also: Option<SocketAddr>,
         /// Round-trip time of the connection.
         rtt: Duration,
     },
@@ -99,8 +101,6 @@ pub enum Action {
         /// The relay.
         relay: NodeId,
     },
-    /// The set of reservations changed; the peer record has to be updated.
-    Changed,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,6 +135,8 @@ impl State {
 #[derive(Debug)]
 struct Relay {
     id: NodeId,
+    at: SocketAddr,
+    also: Option<SocketAddr>,
     site: IpAddr,
     rtt: Duration,
     state: State,
@@ -146,7 +148,7 @@ struct Relay {
 #[derive(Debug)]
 pub struct Reservations {
     scope: Scope,
-    draws: Draws,
+    draws: KeyedRng,
     needed: bool,
     relays: Vec<Relay>,
 }
@@ -157,18 +159,17 @@ impl Reservations {
     pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
-            draws: Draws::new(seed, "nautilus-kad 2026-11 reservations"),
+            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
             needed: false,
             relays: Vec::new(),
         }
     }
 
-    /// Handles one event and appends the resulting actions to `out`: at most two for each reservation, and one more.
+    /// Handles one event and appends the resulting actions to `out`: at most two for each reservation.
     pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        let before = self.held_ids();
         match event {
             Event::Needed(needed) => self.needed = needed,
-            Event::RelayKnown { relay, ip, rtt } => self.on_relay(relay, ip, rtt),
+            Event::RelayKnown { relay, at, also, rtt } => self.on_relay(relay, at, also, rtt),
             Event::RelayGone { relay } => self.relays.retain(|known| known.id != relay),
             Event::Granted { relay, lifetime } => self.on_grant(now, relay, lifetime, out),
             Event::Busy { relay } => self.on_busy(now, relay),
@@ -193,9 +194,6 @@ impl Reservations {
         } else {
             self.release_all(out);
         }
-        if self.held_ids() != before {
-            out.push(Action::Changed);
-        }
     }
 
     /// When [`Event::Timeout`] is due; later than the time of the latest timeout.
@@ -213,7 +211,16 @@ impl Reservations {
 
     /// Relays with a valid reservation, nearest first; at most [`MAX_RESERVED`].
     pub fn held(&self) -> impl Iterator<Item = NodeId> {
-        self.held_ids().into_iter()
+        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.state.is_held()).collect();
+        held.sort_by_key(|relay| (relay.rtt, relay.id));
+        held.into_iter().map(|relay| relay.id)
+    }
+
+    /// The addresses of a relay: the one that this node uses, and the one in the other IP family.
+    #[must_use]
+    pub fn address(&self, relay: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
+        let known = self.relays.iter().find(|known| known.id == relay)?;
+        Some((known.at, known.also))
     }
 
     /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
@@ -229,12 +236,6 @@ impl Reservations {
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.needed && self.relays.len() < 2 * MAX_RESERVED
-    }
-
-    fn held_ids(&self) -> Vec<NodeId> {
-        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.state.is_held()).collect();
-        held.sort_by_key(|relay| (relay.rtt, relay.id));
-        held.into_iter().map(|relay| relay.id).collect()
     }
 
     /// Relays with a valid or requested reservation.
@@ -254,13 +255,16 @@ impl Reservations {
         self.relays.iter_mut().find(|known| known.id == relay)
     }
 
-    fn on_relay(&mut self, id: NodeId, ip: IpAddr, rtt: Duration) {
-        if !self.scope.admits_host(ip) {
+    fn on_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
+        if !self.scope.admits_host(at.ip()) {
             return;
         }
-        let site = site(ip, self.scope);
+        let site = site(at.ip(), self.scope);
         if let Some(known) = self.find(id) {
-            (known.site, known.rtt) = (site, rtt);
+            known.rtt = rtt;
+            if known.state.is_idle() {
+                (known.at, known.also, known.site) = (at, also, site);
+            }
             return;
         }
         if self.relays.len() >= MAX_RELAYS {
@@ -276,6 +280,8 @@ impl Reservations {
         let busy = 0;
         self.relays.push(Relay {
             id,
+            at,
+            also,
             site,
             rtt,
             state,

@@ -8,13 +8,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use kad_core::{Duration, Instant, NodeId};
 
 use super::contacted::Contacted;
-use super::dial_back::{self, CHECK_BYTES, DIAL_BACK_BYTES, DialBack};
+use super::dial_back::{self, CHECK_BYTES, DIAL_BACK_BYTES, DialBack, Probe};
 use super::model::{KINDS, Kind, Nat};
-use super::observation::{self, Family, NatClass, Observations, Place};
+use super::observation::{self, Family, LocalSocket, NatClass, Observations};
 use super::reachability::{self, Reachability, ReachabilityConfig, Role};
 use crate::wire::Scope;
 
-const HERE: Place = Place {
+const HERE: LocalSocket = LocalSocket {
     port: 4001,
     family: Family::V4,
 };
@@ -85,55 +85,34 @@ impl World {
                 let Some(source) = self.nat.send(self.now, server(helper)) else {
                     continue;
                 };
-                let check = dial_back::Event::Check {
-                    request: 0,
-                    client: id(100),
-                    observed: source.ip(),
-                    address,
-                    nonce,
-                    bytes: CHECK_BYTES,
-                };
-                self.ask(helper, check);
+                let machine = self.servers.get_mut(&helper).expect("only servers are asked");
+                let target = machine.check(self.now, id(100), source.ip(), address, CHECK_BYTES);
+                let target = target.expect("the helper knows targets").to_bytes()[0];
+                let passed_on = true;
+                self.feed(reachability::Event::Answered { nonce, passed_on });
+                let machine = self.servers.get_mut(&target).expect("targets are servers");
+                let probe = Probe { to: address, nonce };
+                let accepted = machine.dial_back(self.now, id(helper), probe, DIAL_BACK_BYTES);
+                assert_eq!(accepted, Ok(()));
+                self.probe(target);
             }
         }
     }
 
-    fn ask(&mut self, n: u8, event: dial_back::Event) {
+    /// Sends the due probes of a server.
+    fn probe(&mut self, n: u8) {
         let mut out = Vec::new();
-        let machine = self.servers.get_mut(&n).expect("only servers are asked");
-        machine.handle(self.now, event, &mut out);
-        let answered = |nonce, passed_on| reachability::Event::Answered { nonce, passed_on };
-        for action in out {
-            match action {
-                dial_back::Action::Pass {
-                    target,
-                    address,
+        let machine = self.servers.get_mut(&n).expect("only servers probe");
+        machine.handle(self.now, dial_back::Event::Timeout, &mut out);
+        for Probe { to, nonce } in out {
+            let from = server(n);
+            if self.nat.receive(self.now, from, to.port()) {
+                let is_unsolicited = !self.contacted.contains(self.now, from.ip());
+                self.feed(reachability::Event::Probed {
+                    from,
                     nonce,
-                    request,
-                } => {
-                    self.feed(answered(nonce, true));
-                    let dial_back = dial_back::Event::DialBack {
-                        request,
-                        helper: id(n),
-                        address,
-                        nonce,
-                        bytes: DIAL_BACK_BYTES,
-                    };
-                    self.ask(target.to_bytes()[0], dial_back);
-                }
-                dial_back::Action::Probe { to, nonce } => {
-                    let from = server(n);
-                    if self.nat.receive(self.now, from, to.port()) {
-                        let stranger = !self.contacted.contains(self.now, from.ip());
-                        self.feed(reachability::Event::Probed {
-                            from,
-                            nonce,
-                            stranger,
-                        });
-                    }
-                }
-                dial_back::Action::Accept { .. } => {}
-                dial_back::Action::Refuse { why, .. } => panic!("{why:?}"),
+                    is_unsolicited,
+                });
             }
         }
     }
@@ -178,7 +157,7 @@ impl World {
             self.now = due;
             match next {
                 _ if self.keep_alive <= due => self.keep_alive(),
-                Some((_, Some(n))) => self.ask(n, dial_back::Event::Timeout),
+                Some((_, Some(n))) => self.probe(n),
                 _ => self.feed(reachability::Event::Timeout),
             }
         }

@@ -1,4 +1,4 @@
-//! Where a node can be reached over QUIC: a short list of socket addresses that are raced.
+//! The address of a node: up to four socket addresses, which are dialled in parallel.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -9,24 +9,26 @@ use kad_core::{Address, AddressGroups, MAX_HOSTS};
 
 use crate::nat::prefix::Family;
 use crate::transport::WireAddress;
+use crate::wire::body::{BodyReader, BodyWriter};
+use crate::wire::{DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets};
 
 /// One to four socket addresses of one node, shared and cheap to clone.
 ///
-/// Always in canonical form, so that equal places are equal addresses: sorted (IPv4 first), without repetitions,
-/// IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. Link-local IPv6 addresses can therefore not be
-/// dialled. Port zero and unspecified addresses are nobody's place and never part of an address.
+/// Always in canonical form, so that equal addresses compare equal: sorted (IPv4 first), without repetitions,
+/// IPv4-mapped IPv6 addresses as IPv4, flow labels and scope ids zero. So link-local IPv6 addresses cannot be dialled.
+/// Port zero and unspecified addresses are dropped.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct QuicAddress(Arc<[SocketAddr]>);
 
 impl QuicAddress {
-    /// From any number of socket addresses; `None` if none of them is usable. Of more than four, the first four in
-    /// canonical order are kept.
+    /// Creates an address from any number of socket addresses; `None` if none of them is usable. It keeps the first
+    /// four in canonical order.
     #[must_use]
     pub fn new(sockets: &[SocketAddr]) -> Option<Self> {
         if let [one] = sockets {
             return usable(one).then(|| Self(Arc::new([canonical(*one)])));
         }
-        // Beyond this nothing honest is cut off, and sorting stays cheap whatever a caller passes in.
+        // Bounds the sorting, whatever the caller passes.
         let mut list: Vec<SocketAddr> = sockets
             .iter()
             .take(4 * Self::MAX_SOCKETS)
@@ -39,8 +41,8 @@ impl QuicAddress {
         (!list.is_empty()).then(|| Self(list.into()))
     }
 
-    /// In the order in which they are dialled: the families take turns (RFC 8305, section 4), this one first.
-    pub(super) fn racing_order(&self, first: Family) -> Vec<SocketAddr> {
+    /// The order in which they are dialled: address families alternate (RFC 8305, section 4), beginning with `first`.
+    pub(crate) fn racing_order(&self, first: Family) -> Vec<SocketAddr> {
         let (mut v4, mut v6): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(SocketAddr::is_ipv4);
         v4.reverse();
         v6.reverse();
@@ -63,13 +65,23 @@ impl Address for QuicAddress {
             .and_then(|socket| AddressGroups::of_ip(socket.ip()))
     }
 
-    /// Those of each socket address, as all of them are dialled.
+    /// The groups of all socket addresses, as all are dialled.
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
         let mut all = [None; MAX_HOSTS];
         for (groups, socket) in all.iter_mut().zip(self.0.iter()) {
             *groups = AddressGroups::of_ip(socket.ip());
         }
         all
+    }
+}
+
+impl EncodeAddress for QuicAddress {
+    fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
+        write_sockets(body, &self.0)
+    }
+
+    fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
+        read_sockets(body, scope).map(|sockets| Self::new(&sockets))
     }
 }
 
@@ -84,7 +96,7 @@ impl WireAddress for QuicAddress {
 }
 
 impl From<SocketAddr> for QuicAddress {
-    /// Takes the address as it is, in canonical form; one that is not usable will not be reached.
+    /// Does not check the address, only brings it into canonical form.
     fn from(socket: SocketAddr) -> Self {
         Self(Arc::new([canonical(socket)]))
     }
@@ -131,9 +143,17 @@ impl FromStr for QuicAddress {
     }
 }
 
-/// The one form in which sockets are compared, dialled and handed on.
-pub(super) fn canonical(socket: SocketAddr) -> SocketAddr {
+/// The form in which socket addresses are compared, dialled and sent to others.
+pub(crate) fn canonical(socket: SocketAddr) -> SocketAddr {
     SocketAddr::new(socket.ip().to_canonical(), socket.port())
+}
+
+/// The /64 of virtual addresses: unique local (RFC 4193) and drawn at random, so that it is in no network.
+pub(crate) const VIRTUAL_PREFIX: u128 = 0xfd37_c2a8_91e5_0001 << 64;
+
+/// Whether an address exists only inside of this node, where it stands for a path that is not one UDP address.
+pub(crate) fn is_virtual(ip: IpAddr) -> bool {
+    matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == VIRTUAL_PREFIX >> 64)
 }
 
 fn usable(socket: &SocketAddr) -> bool {
@@ -157,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_can_be_reached_at_is_no_address() {
+    fn undialable_addresses_are_rejected() {
         for bad in [
             "",
             "1.2.3.4",

@@ -1,8 +1,8 @@
-//! The node's own dials: how many are under way, and how many of these have had no answer yet.
+//! Limits concurrent dials, and those without an answer.
 //!
-//! A client of a small network dials all nodes of it at once. Thirteen first packets are twice what a router holds whose
-//! uplink has 500 kbit/s, and each lost one costs 300 ms. So few dials wait for their first answer at a
-//! time, and more as answers come, as in the slow start of TCP.
+//! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a router with an
+//! uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials wait for their first answer, and
+//! more as answers arrive, as in TCP slow start.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Dials that may wait for their first answer at first: 6 KB, which such a router holds.
+/// Dials that may wait for their first answer in the beginning: 6 KB, which such a router buffers.
 const FIRST: usize = 5;
 
-/// One more may for each so many answers.
+/// Answers after which one more dial may wait.
 const ANSWERS: usize = 4;
 
-/// After this time a dial without an answer no longer counts: its packet is not in a queue any more.
+/// Time after which a dial without an answer no longer counts, as its packet has left all queues.
 const UNANSWERED: Duration = Duration::from_millis(250);
 
-pub(super) struct Dials {
-    /// The most that may be under way.
+pub(crate) struct Dials {
+    /// Most concurrent dials.
     limit: usize,
     under_way: Semaphore,
     unanswered: Semaphore,
@@ -28,10 +28,10 @@ pub(super) struct Dials {
 }
 
 /// The transport is closed.
-pub(super) struct Closed;
+pub(crate) struct Closed;
 
 impl Dials {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         let limit = limit.clamp(1, Semaphore::MAX_PERMITS);
         Self {
             limit,
@@ -41,9 +41,9 @@ impl Dials {
         }
     }
 
-    /// Dials, after others if too many are under way. `passes_uplink` says whether it also waits for answers of others: a
-    /// dial in this machine, and the few of an application, do not.
-    pub(super) async fn run<T, E>(
+    /// Runs a dial once the limits allow it. `passes_uplink` is false for dials within this machine and the few of
+    /// applications, which do not wait for the answers of others.
+    pub(crate) async fn run<T, E>(
         &self,
         passes_uplink: bool,
         dial: impl Future<Output = Result<T, E>>,
@@ -75,8 +75,8 @@ impl Dials {
         }
     }
 
-    /// Lets nobody dial any more.
-    pub(super) fn close(&self) {
+    /// Ends all waiting dials.
+    pub(crate) fn close(&self) {
         self.under_way.close();
         self.unanswered.close();
     }
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    /// The most dials that wait at the same time, if each of so many takes this long.
+    /// The most dials that wait at the same time, if each of the given number takes this long.
     async fn most_at_once(dials: &Dials, count: usize, takes: Duration) -> u32 {
         let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
         let all = (0..count).map(|_| {

@@ -1,38 +1,43 @@
-//! A second node with the key of this one, as when a data directory was copied.
+//! Detects another node with the key of this one, for example after a data directory was copied.
 //!
-//! A handshake in which the peer proves the own key has two explanations: this node has dialled itself, or there is
-//! another node with its key. The keying material of a TLS session (RFC 8446, section 7.5) is the same at both ends and
-//! known to nobody else. So each end notes it, and where the other end is not noted in this process soon, it is another
-//! node.
+//! If the peer of a handshake proves this node's key, either this node has dialled itself or another node has the same
+//! key. Both ends of a TLS session can export the same keying material (RFC 8446, section 7.5), and no third party can.
+//! Each end records it here; if the other end is not recorded soon, it is in another process.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kad_core::NodeId;
 
-use super::tasks::Alive;
+use super::tasks::TaskToken;
+use crate::mutex::Mutex;
 
-/// Handshakes with the own key that are looked into at once; further ones are not.
+/// Handshakes with this node's key that are checked at once; further ones are not.
 const MAX_NOTED: usize = 16;
 
-/// How long the other end of a handshake may take: half a round trip, on a busy machine.
+/// Time for the other end of a handshake to appear: half a round trip, on a busy machine.
 const OTHER_END_WITHIN: Duration = Duration::from_millis(500);
 
-/// What the keying material is for.
+/// Label of the exported keying material.
 const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
 
-/// Handshakes with the own key of which one end was seen.
+/// Handshakes with this node's key of which one end was recorded.
 #[derive(Debug, Default)]
-pub(super) struct Duplicates {
+pub(crate) struct Duplicates {
     noted: Mutex<Vec<[u8; 32]>>,
     is_reported: AtomicBool,
 }
 
 impl Duplicates {
-    /// Notes one end of a handshake in which the peer has proven the own key, and warns, once, if there is no other end
+    /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
     /// in this process.
-    pub(super) fn note(self: &Arc<Self>, connection: &quinn::Connection, own: NodeId, alive: Option<Alive>) {
+    pub(crate) fn note(
+        self: &Arc<Self>,
+        connection: &quinn::Connection,
+        own: NodeId,
+        alive: Option<TaskToken>,
+    ) {
         let mut session = [0; 32];
         let exported = connection.export_keying_material(&mut session, LABEL, b"");
         if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(session) {
@@ -53,12 +58,12 @@ impl Duplicates {
         });
     }
 
-    /// Notes a handshake unless its other end was noted, which explains it; says whether it was noted.
+    /// Records a handshake unless its other end was recorded. Returns whether it did.
     fn is_first_end(&self, session: [u8; 32]) -> bool {
         if self.take(&session) {
             return false;
         }
-        let mut noted = self.noted();
+        let mut noted = self.noted.lock();
         let has_room = noted.len() < MAX_NOTED;
         if has_room {
             noted.push(session);
@@ -66,16 +71,11 @@ impl Duplicates {
         has_room
     }
 
-    /// Forgets a handshake; says whether it was noted.
+    /// Removes a handshake. Returns whether it was recorded.
     fn take(&self, session: &[u8; 32]) -> bool {
-        let mut noted = self.noted();
+        let mut noted = self.noted.lock();
         let place = noted.iter().position(|one| one == session);
         place.map(|place| noted.swap_remove(place)).is_some()
-    }
-
-    fn noted(&self) -> MutexGuard<'_, Vec<[u8; 32]>> {
-        // Nothing panics while it is locked.
-        self.noted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,4 +1,7 @@
-//! Why a request failed, and the codes by which two nodes tell each other.
+//! Errors of requests and of opening a transport, and the error codes of the protocol.
+
+use std::io;
+use std::net::SocketAddr;
 
 use kad_core::{Failure, NodeId};
 use quinn::{ConnectionError, VarInt};
@@ -9,64 +12,64 @@ use crate::transport::{MAX_FRAME, TransportError};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum QuicError {
-    /// What the peer sent as an answer is larger than a frame may be.
+    /// The answer is larger than a frame.
     #[error("the answer is larger than {MAX_FRAME} bytes")]
     AnswerTooLarge,
-    /// The peer, or its side of the connection, refuses for now.
+    /// The peer refuses for now.
     #[error("the peer is busy")]
     Busy,
     /// This transport is closed.
     #[error("the transport is closed")]
     Closed,
-    /// The frame to be sent is larger than a frame may be; nothing was sent.
+    /// The request is larger than a frame; nothing was sent.
     #[error("the request has {size} bytes, more than {MAX_FRAME}")]
     FrameTooLarge {
         /// Its size in bytes.
         size: usize,
     },
-    /// The connection broke during the exchange. The peer may or may not have seen the request.
+    /// The connection broke during the request. The peer may have handled it.
     #[error("the connection broke: {reason}")]
     Lost {
         /// What broke it.
         reason: String,
     },
-    /// No socket of ours is of an address family of the peer; nothing was sent.
+    /// This node has no socket for an address family of the peer; nothing was sent.
     #[error("this node has no socket of the address family of the peer")]
     NoSocket,
-    /// Somebody answered who belongs to another network, or does not speak our protocol.
+    /// The node there belongs to another network, or speaks another protocol.
     #[error("the node at this address belongs to another network")]
     OtherNetwork,
-    /// The address, or the id that was asked for, is our own.
+    /// The address or id is that of this node.
     #[error("this is our own address")]
     Ourselves,
-    /// Every connection that we may have is in use.
+    /// All connections of the pool are in use.
     #[error("all connections of this node are in use")]
     PoolFull,
-    /// The peer closed the exchange in a way that makes no sense.
+    /// The peer ended the request with an unexpected code.
     #[error("the peer broke off the exchange with code {code}")]
     Refused {
-        /// The code it gave.
+        /// The code.
         code: u64,
     },
-    /// Nobody answered there in time.
-    #[error("nobody answered: {reason}")]
+    /// There was no answer in time.
+    #[error("no answer: {reason}")]
     Unreachable {
-        /// What was seen instead.
+        /// What happened instead.
         reason: String,
     },
-    /// Somebody else answered there.
+    /// Another node answered.
     #[error("{found} answered in place of {expected}")]
     WrongIdentity {
-        /// Who was asked for.
+        /// The expected id.
         expected: NodeId,
-        /// Who answered, and proved to be.
+        /// The authenticated id.
         found: NodeId,
     },
 }
 
 impl TransportError for QuicError {
-    /// A member of another network counts as somebody else ([`Failure::WrongIdentity`]): the address is alive, and
-    /// useless. A missing address family is our own shortcoming ([`Failure::Local`]): others may well reach the
+    /// A member of another network counts as another node ([`Failure::WrongIdentity`]): the address is in use, but not
+    /// by the contact. A missing address family is a local problem ([`Failure::Local`]), as others may reach the
     /// contact.
     fn failure(&self) -> Failure {
         match self {
@@ -82,8 +85,8 @@ impl TransportError for QuicError {
 }
 
 impl QuicError {
-    /// Why a dial failed.
-    pub(super) fn of_dial(error: &ConnectionError) -> Self {
+    /// The error of a failed dial.
+    pub(crate) fn of_dial(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::ConnectionClosed(close) => match u64::from(close.error_code) {
                 code if is_of_other_network(code) => Self::OtherNetwork,
@@ -103,8 +106,8 @@ impl QuicError {
         }
     }
 
-    /// Why an exchange on an open connection failed.
-    pub(super) fn of_connection(error: &ConnectionError) -> Self {
+    /// The error of a request on an open connection.
+    pub(crate) fn of_connection(error: &ConnectionError) -> Self {
         match error {
             ConnectionError::ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
             ConnectionError::ConnectionClosed(close) if is_of_other_network(close.error_code.into()) => {
@@ -116,8 +119,8 @@ impl QuicError {
         }
     }
 
-    /// What the code means with which the peer reset or stopped a stream.
-    pub(super) fn of_code(code: VarInt) -> Self {
+    /// The error for the code with which the peer reset or stopped a stream.
+    pub(crate) fn of_code(code: VarInt) -> Self {
         match code {
             code::BUSY => Self::Busy,
             other => Self::Refused {
@@ -127,7 +130,7 @@ impl QuicError {
     }
 }
 
-/// What ended a connection. The words of the peer are left out: they may be anything, and this ends up in logs and on
+/// The reason why a connection ended. It leaves out the text of the peer, which could put anything into logs and
 /// terminals.
 fn reason(error: &ConnectionError) -> String {
     match error {
@@ -139,41 +142,41 @@ fn reason(error: &ConnectionError) -> String {
     }
 }
 
-/// Application codes, of streams and of connections alike. They are part of the protocol.
-pub(super) mod code {
+/// Application error codes of streams and connections. They are part of the protocol.
+pub(crate) mod code {
     use quinn::VarInt;
 
-    /// Nobody waits for this any more.
-    pub(in super::super) const CANCELLED: VarInt = VarInt::from_u32(0);
-    /// Refused for now; asking later may help.
-    pub(in super::super) const BUSY: VarInt = VarInt::from_u32(1);
+    /// The request was cancelled.
+    pub(crate) const CANCELLED: VarInt = VarInt::from_u32(0);
+    /// Refused for now; a later attempt may succeed.
+    pub(crate) const BUSY: VarInt = VarInt::from_u32(1);
     /// The frame was too large.
-    pub(in super::super) const TOO_LARGE: VarInt = VarInt::from_u32(2);
-    /// The first byte of the stream was not one that we know.
-    pub(in super::super) const UNKNOWN_STREAM: VarInt = VarInt::from_u32(3);
+    pub(crate) const TOO_LARGE: VarInt = VarInt::from_u32(2);
+    /// The first byte of the stream is unknown.
+    pub(crate) const UNKNOWN_STREAM: VarInt = VarInt::from_u32(3);
     /// The request did not arrive in time.
-    pub(in super::super) const TOO_SLOW: VarInt = VarInt::from_u32(4);
+    pub(crate) const TOO_SLOW: VarInt = VarInt::from_u32(4);
     /// The connection is not needed any more.
-    pub(in super::super) const UNUSED: VarInt = VarInt::from_u32(5);
-    /// The peer is not the one that was meant.
-    pub(in super::super) const WRONG_IDENTITY: VarInt = VarInt::from_u32(6);
+    pub(crate) const UNUSED: VarInt = VarInt::from_u32(5);
+    /// The peer is not the expected node.
+    pub(crate) const WRONG_IDENTITY: VarInt = VarInt::from_u32(6);
     /// The node shuts down.
-    pub(in super::super) const SHUTDOWN: VarInt = VarInt::from_u32(7);
+    pub(crate) const SHUTDOWN: VarInt = VarInt::from_u32(7);
 
-    // Those of connections of applications.
+    // For application connections.
 
-    /// The peer broke the rules.
-    pub(in super::super) const VIOLATION: VarInt = VarInt::from_u32(16);
-    /// There is no connection of this id.
-    pub(in super::super) const UNKNOWN_CONNECTION: VarInt = VarInt::from_u32(17);
+    /// The peer violated the protocol.
+    pub(crate) const VIOLATION: VarInt = VarInt::from_u32(16);
+    /// No connection has this id.
+    pub(crate) const UNKNOWN_CONNECTION: VarInt = VarInt::from_u32(17);
     /// The connection that the stream belongs to was closed.
-    pub(in super::super) const CONNECTION_CLOSED: VarInt = VarInt::from_u32(18);
+    pub(crate) const CONNECTION_CLOSED: VarInt = VarInt::from_u32(18);
 }
 
 /// CRYPTO_ERROR (RFC 9001, section 4.8) of the alert `no_application_protocol` (RFC 7301, section 3.2).
 const TLS_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 
-/// The same of the alert `access_denied` (RFC 8446, section 6.2): one end has not the secret of the other's network.
+/// The same of the alert `access_denied` (RFC 8446, section 6.2): the two nodes have different network secrets.
 const TLS_ACCESS_DENIED: u64 = 0x100 + 49;
 
 const fn is_of_other_network(code: u64) -> bool {
@@ -182,6 +185,69 @@ const fn is_of_other_network(code: u64) -> bool {
 
 /// CONNECTION_REFUSED (RFC 9000, section 20.1).
 const QUIC_CONNECTION_REFUSED: u64 = 0x2;
+
+/// Why a transport could not be opened. Nothing stays open.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BindError {
+    /// No interface of this machine has the address.
+    #[error("no network interface of this machine has the address {address}")]
+    AddressNotAvailable {
+        /// The requested address.
+        address: SocketAddr,
+    },
+    /// The key could not be put into a certificate.
+    #[error("no certificate can be made of the key: {reason}")]
+    Certificate {
+        /// The message of the library.
+        reason: String,
+    },
+    /// The operating system reported another error.
+    #[error("cannot listen on {address}")]
+    Io {
+        /// The requested address.
+        address: SocketAddr,
+        /// The error.
+        source: io::Error,
+    },
+    /// The list of addresses is empty.
+    #[error("no address to listen on is given")]
+    NoAddress,
+    /// The process may not use this address or port.
+    #[error("no permission to listen on {address}")]
+    NoPermission {
+        /// The requested address.
+        address: SocketAddr,
+    },
+    /// Not called from within a tokio runtime.
+    #[error("a QUIC transport must be opened from within a tokio runtime")]
+    NoRuntime,
+    /// Another socket has this port.
+    #[error("the port of {address} is already in use")]
+    PortInUse {
+        /// The requested address.
+        address: SocketAddr,
+    },
+    /// Two addresses of one address family.
+    #[error("{first} and {second} are of the same address family; one of each can be listened on")]
+    TwoOfAFamily {
+        /// The first.
+        first: SocketAddr,
+        /// The second.
+        second: SocketAddr,
+    },
+}
+
+impl BindError {
+    pub(crate) fn of_io(address: SocketAddr, source: io::Error) -> Self {
+        match source.kind() {
+            io::ErrorKind::AddrInUse => Self::PortInUse { address },
+            io::ErrorKind::AddrNotAvailable => Self::AddressNotAvailable { address },
+            io::ErrorKind::PermissionDenied => Self::NoPermission { address },
+            _ => Self::Io { address, source },
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

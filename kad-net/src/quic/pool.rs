@@ -1,77 +1,72 @@
-//! The pool: one connection for each peer, whoever opened it, and both sides ask over it.
+//! The pool: one connection to each peer, which both sides use for requests.
 //!
-//! Of two connections to one peer one has to go, and both ends must agree on which. Two that were opened at the same
-//! time are told apart by the ids: the lower one's dial survives. Otherwise the newer one is kept, because the peer has
-//! a reason to open another: it restarted, or moved. The loser is retired: it finishes its exchanges and closes.
+//! Of two connections to one peer, both ends must keep the same one. If they were opened at the same time, the one that
+//! the lower id dialled stays. Otherwise the newer one stays, as the peer may have restarted or moved. The other one is
+//! retired: it finishes its requests and closes.
 //!
-//! A full pool admits every caller: the address group with the most connections gives one up, busy or not
-//! ([`first_to_leave`]). If an exchange is under way on it, it is retired. So a node that joins always gets its first
-//! answers, and no group keeps others out. A quarter of the places is left to our own dials.
+//! A full pool accepts every peer: the address group with the most connections loses one ([`first_to_leave`]), which is
+//! retired if requests are in progress. So a joining node gets its first answers, and no address group can lock others
+//! out. A quarter of the pool is reserved for connections that this node dialled.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use kad_core::{NodeId, Source, first_to_leave};
 use tokio::sync::{Notify, watch};
 
 use super::address::{QuicAddress, canonical};
+use super::counters::SocketCounters;
 use super::error::{QuicError, code};
-use super::settled::{Seen, Settled, Whereabouts};
-use super::socket::Line;
+use crate::mutex::Mutex;
 
-/// What came of a dial: the connection, held in use until all who waited for it have it.
-pub(super) type Dialled = Option<Result<Arc<InUse>, QuicError>>;
+/// The result of a dial. It keeps the connection in use until all waiting requests have it.
+pub(crate) type Dialled = Option<Result<Arc<InUse>, QuicError>>;
 
-/// One open connection to a peer whose identity is proven.
-pub(super) struct Link {
-    pub(super) peer: NodeId,
-    pub(super) connection: quinn::Connection,
-    /// Where the peer was when the connection was opened.
-    pub(super) address: QuicAddress,
-    /// Whether we opened it.
-    pub(super) dialled: bool,
-    /// Its host if we did not open it and that is known, else the peer.
+/// One open connection to an authenticated peer.
+pub(crate) struct Link {
+    pub(crate) peer: NodeId,
+    pub(crate) connection: quinn::Connection,
+    /// The address of the handshake, which the peer has proven. The current one may be forged.
+    pub(crate) at: SocketAddr,
+    /// Whether this node dialled it.
+    pub(crate) dialled: bool,
+    /// The host of an inbound connection if that is known, else the peer.
     source: Source,
     opened: Instant,
-    settled: Mutex<Settled>,
-    /// Exchanges under way, both directions.
+    /// Requests in progress, in both directions.
     users: AtomicUsize,
-    /// Of these, requests of the peer that are not whole yet.
+    /// Of these, requests of the peer that are still incomplete.
     reading: AtomicUsize,
     /// Requests of the peer that wait for their answer.
-    pub(super) waiting: AtomicUsize,
-    /// Of these, questions about how to be reached.
-    pub(super) knocks: AtomicUsize,
+    pub(crate) waiting: AtomicUsize,
+    /// Of these, requests about NAT traversal.
+    pub(crate) nat_requests: AtomicUsize,
     /// The pool's clock when it was last used.
     used: AtomicU64,
     retired: AtomicBool,
     retire: Notify,
-    /// When a request was last given up, and how many datagrams had come until then.
+    /// When a request was last cancelled, and the datagrams received until then.
     given_up: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Link {
     /// `at` is the address of the handshake.
-    pub(super) fn new(
+    pub(crate) fn new(
         peer: NodeId,
         connection: quinn::Connection,
         at: SocketAddr,
-        address: QuicAddress,
         dialled: bool,
         source: Source,
     ) -> Arc<Self> {
-        let at = canonical(at);
         Arc::new(Self {
-            settled: Mutex::new(Settled::new(at)),
             peer,
             connection,
-            address,
+            at: canonical(at),
             dialled,
             source: match source.is_unknown() {
                 true => Source::of_id(peer),
@@ -81,7 +76,7 @@ impl Link {
             users: AtomicUsize::new(0),
             reading: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
-            knocks: AtomicUsize::new(0),
+            nat_requests: AtomicUsize::new(0),
             used: AtomicU64::new(0),
             retired: AtomicBool::new(false),
             retire: Notify::new(),
@@ -89,55 +84,24 @@ impl Link {
         })
     }
 
-    /// Marks one exchange as under way until the guard is dropped.
-    pub(super) fn in_use(self: &Arc<Self>) -> InUse {
+    /// Marks one request as in progress until the guard is dropped.
+    pub(crate) fn in_use(self: &Arc<Self>) -> InUse {
         self.users.fetch_add(1, Ordering::AcqRel);
         InUse(self.clone())
     }
 
-    /// Where the peer is, as far as it has proven it.
-    pub(super) fn whereabouts(&self) -> Whereabouts {
-        let before = self.connection.remote_address();
-        let sent = self.connection.stats().frame_tx;
-        let seen = Seen {
-            at: canonical(before),
-            challenges: sent.path_challenge,
-            frames: sent.acks + sent.stream + sent.datagram,
-        };
-        let same = self.connection.remote_address() == before;
-        let mut settled = self.settled.lock().unwrap_or_else(PoisonError::into_inner);
-        settled.look(same.then_some(seen))
+    /// Whether packets of the peer come from another address than during the handshake. QUIC follows them before that
+    /// address is validated, and does not tell when it is, so the peer has to connect again.
+    pub(crate) fn has_moved(&self) -> bool {
+        canonical(self.connection.remote_address()) != self.at
     }
 
-    /// Waits until the peer has proven where it is, for [`PROOF_WITHIN`] at most; whether it has. A round trip and a
-    /// few looks, after the peer was followed to where a packet of it came from.
-    pub(super) async fn settles(&self) -> bool {
-        let until = tokio::time::Instant::now() + PROOF_WITHIN;
-        let mut reminded = None;
-        loop {
-            if self.whereabouts().settled {
-                return true;
-            }
-            if tokio::time::Instant::now() >= until || self.connection.close_reason().is_some() {
-                return false;
-            }
-            // So that frames leave, by which it shows whether a challenge does. One at a time waits to be sent.
-            let left = self.connection.stats().frame_tx.datagram;
-            if reminded != Some(left) {
-                reminded = Some(left);
-                // A peer that takes none proves itself with the answers to its next requests.
-                let _ = self.connection.send_datagram(Bytes::from_static(&REMINDER));
-            }
-            tokio::time::sleep(LOOK_AGAIN).await;
-        }
-    }
-
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.users.load(Ordering::Acquire) == 0
     }
 
-    /// Whether somebody waits for an answer. A request that is not whole is no use, or a byte now and then would keep a
-    /// place.
+    /// Whether a request waits for its answer. Incomplete requests do not count, or a byte now and then would keep the
+    /// connection.
     fn is_needed(&self) -> bool {
         self.users.load(Ordering::Acquire) > self.reading.load(Ordering::Acquire)
     }
@@ -162,7 +126,7 @@ impl Link {
     }
 
     /// Resolves once the link is retired.
-    pub(super) async fn until_retired(&self) {
+    pub(crate) async fn until_retired(&self) {
         while !self.retired.load(Ordering::Acquire) {
             self.retire.notified().await;
         }
@@ -172,7 +136,7 @@ impl Link {
     /// a while ago, and nothing at all has come since.
     fn looks_dead(&self) -> bool {
         let heard = self.connection.stats().udp_rx.datagrams;
-        let mut given_up = self.given_up.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut given_up = self.given_up.lock();
         match *given_up {
             Some((when, then)) if then == heard => when.elapsed() >= SILENCE,
             _ => {
@@ -183,30 +147,19 @@ impl Link {
     }
 }
 
-/// A datagram that means nothing: whoever gets it drops it. Longer than a challenge, which so finds room in any packet
-/// in which this one does.
-pub(super) const REMINDER: [u8; 16] = [0; 16];
-
-/// How long a proof of a new address is waited for: as long as QUIC itself does where no round trip is known yet, three
-/// probe timeouts, and a little longer.
-const PROOF_WITHIN: Duration = Duration::from_secs(4);
-
-/// Between two looks at whether an address is proven.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-
-/// Added to a link's users when it was closed as idle: more than there can ever be.
+/// Added to the users of a connection that was closed as idle; more than there can be.
 const SHUT: usize = usize::MAX / 2 + 1;
 
-/// A link with an exchange under way.
-pub(super) struct InUse(Arc<Link>);
+/// A connection with a request in progress.
+pub(crate) struct InUse(Arc<Link>);
 
 impl InUse {
-    /// Whether it was closed as idle before this use began.
-    pub(super) fn is_shut(&self) -> bool {
+    /// Whether it was closed as idle before this request.
+    pub(crate) fn is_shut(&self) -> bool {
         self.0.users.load(Ordering::Acquire) >= SHUT
     }
 
-    pub(super) fn link(&self) -> &Arc<Link> {
+    pub(crate) fn link(&self) -> &Arc<Link> {
         &self.0
     }
 }
@@ -223,11 +176,11 @@ impl Drop for InUse {
     }
 }
 
-/// A request of a peer that is not whole yet; counted until it is dropped.
-pub(super) struct Reading(Arc<Link>);
+/// An incomplete request of a peer; counted until it is dropped.
+pub(crate) struct Reading(Arc<Link>);
 
 impl Reading {
-    pub(super) fn new(link: &Arc<Link>) -> Self {
+    pub(crate) fn new(link: &Arc<Link>) -> Self {
         link.reading.fetch_add(1, Ordering::AcqRel);
         Self(link.clone())
     }
@@ -239,30 +192,30 @@ impl Drop for Reading {
     }
 }
 
-/// What became of a new connection.
-pub(super) enum Admission {
-    /// It is the one to use from now on.
+/// What happens to a new connection.
+pub(crate) enum Admission {
+    /// It is used from now on.
     Admitted,
-    /// An older one survives; the new one is retired.
+    /// The older one stays, and the new one is retired.
     Retired(InUse),
-    /// We opened it and all others are in use, or the transport is closed.
+    /// This node dialled it and all others are in use, or the transport is closed.
     Refused,
 }
 
 /// How a request gets its connection.
-pub(super) enum Lookup {
-    /// There is one.
+pub(crate) enum Lookup {
+    /// An open connection.
     Open(InUse),
-    /// Somebody dials already.
+    /// A dial is in progress.
     Dialling(watch::Receiver<Dialled>),
-    /// The caller has to dial, and to tell through the sender.
+    /// The caller has to dial and to send the result.
     Dial(watch::Sender<Dialled>, watch::Receiver<Dialled>),
     /// All connections are in use.
     Full,
 }
 
-/// See the module.
-pub(super) struct Pool {
+/// The connections of a transport.
+pub(crate) struct Pool {
     local: NodeId,
     capacity: usize,
     clock: AtomicU64,
@@ -273,14 +226,14 @@ pub(super) struct Pool {
 struct Inner {
     closed: bool,
     links: HashMap<NodeId, Arc<Link>>,
-    /// Retired ones, at most half as many as the pool holds. Full: the one that was retired first is cut off.
+    /// Retired connections, at most half as many as the pool holds. Full: the oldest one is closed.
     finishing: VecDeque<Arc<Link>>,
-    /// Dials under way; removed by the one who dials.
+    /// Dials in progress; the dialling task removes them.
     dials: HashMap<(NodeId, QuicAddress), watch::Receiver<Dialled>>,
 }
 
 impl Pool {
-    pub(super) fn new(local: NodeId, capacity: usize) -> Self {
+    pub(crate) fn new(local: NodeId, capacity: usize) -> Self {
         Self {
             local,
             capacity: capacity.max(1),
@@ -290,14 +243,14 @@ impl Pool {
     }
 
     /// The open connection to a peer.
-    pub(super) fn open(&self, peer: &NodeId) -> Option<InUse> {
-        let inner = self.lock();
+    pub(crate) fn open(&self, peer: &NodeId) -> Option<InUse> {
+        let inner = self.inner.lock();
         inner.links.get(peer).map(|link| self.touch(link))
     }
 
     /// The open connection to a peer, or how to get one.
-    pub(super) fn lookup(&self, peer: NodeId, address: &QuicAddress) -> Lookup {
-        let mut inner = self.lock();
+    pub(crate) fn lookup(&self, peer: NodeId, address: &QuicAddress) -> Lookup {
+        let mut inner = self.inner.lock();
         if let Some(link) = inner.links.get(&peer) {
             return Lookup::Open(self.touch(link));
         }
@@ -319,15 +272,15 @@ impl Pool {
         }
     }
 
-    /// Forgets a dial that has ended.
-    pub(super) fn dial_ended(&self, peer: NodeId, address: &QuicAddress) {
-        self.lock().dials.remove(&(peer, address.clone()));
+    /// Removes a finished dial.
+    pub(crate) fn dial_ended(&self, peer: NodeId, address: &QuicAddress) {
+        self.inner.lock().dials.remove(&(peer, address.clone()));
     }
 
-    /// The connection that makes room for a new one from this source; `None` if an own dial has to wait.
+    /// The connection to remove for a new one from this source; `None` if an outbound dial has to wait.
     ///
-    /// Callers always find one, but leave a quarter of the places to our own dials. These take that quarter back from
-    /// callers; beyond it they leave connections with requests to those who have no more than others.
+    /// Inbound connections always get a place, but a quarter is reserved for outbound ones. These reclaim it from
+    /// inbound ones; beyond it, they do not displace busy connections of groups with no more than others.
     fn least_needed(&self, inner: &Inner, source: Source, dialled: bool) -> Option<Arc<Link>> {
         let own = inner.links.values().filter(|link| link.dialled).count();
         let kept = self.capacity / PART_FOR_OWN;
@@ -343,7 +296,7 @@ impl Pool {
         first_to_leave(held.chain([newcomer])).flatten().cloned()
     }
 
-    /// Lets a connection that is not in the pool any more finish its exchanges.
+    /// Lets a removed connection finish its requests.
     fn finish(&self, inner: &mut Inner, link: &Arc<Link>) {
         link.retire();
         inner.finishing.push_back(link.clone());
@@ -354,9 +307,9 @@ impl Pool {
         }
     }
 
-    /// Takes a new connection in, if there is room or another one makes room for it.
-    pub(super) fn admit(&self, new: &Arc<Link>) -> Admission {
-        let mut inner = self.lock();
+    /// Adds a new connection, if there is room or another one can be removed.
+    pub(crate) fn admit(&self, new: &Arc<Link>) -> Admission {
+        let mut inner = self.inner.lock();
         if inner.closed {
             return Admission::Refused;
         }
@@ -365,7 +318,7 @@ impl Pool {
                 self.finish(&mut inner, new);
                 return Admission::Retired(self.touch(&old));
             }
-            // Never closed at once, even if it is idle: its last answer may still wait to be sent.
+            // Not closed at once even if idle, as its last answer may still be queued.
             self.finish(&mut inner, &old);
         } else if inner.links.len() >= self.capacity {
             let Some(least) = self.least_needed(&inner, new.source, new.dialled) else {
@@ -381,9 +334,9 @@ impl Pool {
         Admission::Admitted
     }
 
-    /// Takes a connection out, because it is dead or has to die.
-    pub(super) fn remove(&self, link: &Arc<Link>) {
-        let mut inner = self.lock();
+    /// Removes a closed connection.
+    pub(crate) fn remove(&self, link: &Arc<Link>) {
+        let mut inner = self.inner.lock();
         if let Entry::Occupied(entry) = inner.links.entry(link.peer)
             && Arc::ptr_eq(entry.get(), link)
         {
@@ -393,33 +346,35 @@ impl Pool {
     }
 
     /// The connections that are open.
-    pub(super) fn links(&self) -> Vec<Arc<Link>> {
-        self.lock().links.values().cloned().collect()
+    pub(crate) fn links(&self) -> Vec<Arc<Link>> {
+        self.inner.lock().links.values().cloned().collect()
     }
 
-    /// Takes a connection out that looks dead, and lets it finish what is under way.
-    pub(super) fn discard(&self, link: &Arc<Link>) {
-        self.remove(link);
-        self.finish(&mut self.lock(), link);
+    /// Removes a connection that new requests must not use, and lets it finish its requests.
+    pub(crate) fn discard(&self, link: &Arc<Link>) {
+        if !link.retired.load(Ordering::Acquire) {
+            self.remove(link);
+            self.finish(&mut self.inner.lock(), link);
+        }
     }
 
-    /// A request was given up without an answer: if its connection looks dead, the next request opens another.
-    pub(super) fn given_up(&self, link: &Arc<Link>, line: &Line) {
-        if !line.is_silent() && link.looks_dead() {
+    /// A request was cancelled without an answer. If the connection is unresponsive, the next request opens another.
+    pub(crate) fn given_up(&self, link: &Arc<Link>, sockets: &SocketCounters) {
+        if !sockets.is_silent() && link.looks_dead() {
             self.discard(link);
         }
     }
 
-    /// Admits nothing from now on and forgets everything.
-    pub(super) fn close(&self) {
-        let mut inner = self.lock();
+    /// Removes all connections and refuses new ones.
+    pub(crate) fn close(&self) {
+        let mut inner = self.inner.lock();
         inner.closed = true;
         inner.links.clear();
         inner.finishing.clear();
     }
 
-    /// A connection is used now: by us, or for a whole request of the peer.
-    pub(super) fn note_use(&self, link: &Link) {
+    /// Marks a connection as used now, by this node or by a complete request of the peer.
+    pub(crate) fn note_use(&self, link: &Link) {
         link.used
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
@@ -435,24 +390,19 @@ impl Pool {
         }
         old.dialled == (self.local < old.peer)
     }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing panics while it holds the lock; and if it did, every state in between is a valid one.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
-/// The part of the pool that callers leave to our own dials: one in so many places.
+/// One place in this many is reserved for outbound connections.
 const PART_FOR_OWN: usize = 4;
 
-/// Dials under way or waiting for their turn. Far beyond what lookups want at once; full: the request fails.
+/// Dials in progress or waiting, far more than lookups need. Full: the request fails.
 const MAX_DIALS: usize = 1024;
 
-/// How long after one connection was opened another one in the opposite direction counts as opened at the same time.
-/// The two handshakes lie a round trip or two apart; a peer that restarts takes longer. Should the two ends see it
-/// differently, both connections close and the next request opens one.
+/// Two connections in opposite directions that were opened within this time count as simultaneous. Their handshakes
+/// differ by a round trip or two, and a restart takes longer. If the two ends disagree, both connections close and the
+/// next request opens one.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
 
-/// How long nothing must have come from a peer between two requests that were given up, for its connection to count as
-/// dead. Longer than a round trip to the far side of the world, so that cancelled requests alone mean nothing.
+/// Time without any packet between two cancelled requests after which a connection counts as unresponsive. Longer than
+/// any round trip, so that cancelled requests alone have no effect.
 const SILENCE: Duration = Duration::from_secs(1);

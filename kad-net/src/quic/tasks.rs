@@ -1,48 +1,41 @@
-//! Knows when all tasks of a transport have ended: each holds a token, and the last one gone is the end.
+//! Waits for the end of all tasks of a transport. Each task holds a token.
 
 use std::convert::Infallible;
-use std::sync::Mutex;
 
+use crate::mutex::Mutex;
 use tokio::sync::mpsc;
 
-/// Held by everything that must be gone before the transport is closed.
+/// Held by everything that must end before the transport is closed.
 #[derive(Clone)]
-pub(super) struct Alive(#[expect(dead_code, reason = "held, never used")] mpsc::Sender<Infallible>);
+pub(crate) struct TaskToken(#[expect(dead_code, reason = "held, never used")] mpsc::Sender<Infallible>);
 
-/// Hands out tokens, and waits until they are gone.
-pub(super) struct Tasks {
-    token: Mutex<Option<Alive>>,
+/// Creates tokens, and waits until all are dropped.
+pub(crate) struct Tasks {
+    token: Mutex<Option<TaskToken>>,
     gone: tokio::sync::Mutex<mpsc::Receiver<Infallible>>,
 }
 
 impl Tasks {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let (sender, receiver) = mpsc::channel(1);
         Self {
-            token: Mutex::new(Some(Alive(sender))),
+            token: Mutex::new(Some(TaskToken(sender))),
             gone: tokio::sync::Mutex::new(receiver),
         }
     }
 
-    /// A token, or `None` once no more are given.
-    pub(super) fn token(&self) -> Option<Alive> {
-        self.token
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .clone()
+    /// A new token; `None` once the transport closes.
+    pub(crate) fn token(&self) -> Option<TaskToken> {
+        self.token.lock().clone()
     }
 
-    /// Gives no more tokens. Whether it still gave some.
-    pub(super) fn end(&self) -> bool {
-        self.token
-            .lock()
-            .unwrap_or_else(std::sync::PoisonError::into_inner)
-            .take()
-            .is_some()
+    /// Creates no more tokens.
+    pub(crate) fn end(&self) {
+        self.token.lock().take();
     }
 
-    /// Resolves when no token is left; never before [`end`](Self::end).
-    pub(super) async fn all_gone(&self) {
+    /// Resolves when no token is left, and not before [`end`](Self::end).
+    pub(crate) async fn all_gone(&self) {
         let _ = self.gone.lock().await.recv().await;
     }
 }

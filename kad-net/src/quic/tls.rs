@@ -1,9 +1,8 @@
-//! Who is at the other end: TLS 1.3 with one Ed25519 key on each side, and nothing else.
+//! Mutual authentication: TLS 1.3 with one Ed25519 key on each side.
 //!
-//! The certificate is a bare self-signed envelope of which only the key counts: no names, no dates, no chains are
-//! looked at, because the id of a node *is* a hash of its key. Kept in this one file, so that raw public keys could
-//! replace it. In a network with a secret a second entry of the chain proves membership. There is no resumption and no
-//! 0-RTT: both would let something happen before the identity is proven again.
+//! Only the key in the self-signed certificate counts, not names, dates or chains, because the id of a node is a hash
+//! of its key. In a network with a secret, a second certificate entry proves membership. Resumption and 0-RTT are off,
+//! as they allow replays before the identity is proven.
 
 use std::sync::Arc;
 
@@ -20,18 +19,18 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme,
 };
 
-use super::config::BindError;
+use super::error::BindError;
 
-/// The name that every node asks for. It is the same for all, so that it tells an observer nothing; no server reads it.
-pub(super) const SERVER_NAME: &str = "nkad";
+/// The server name in every handshake. It is the same for all nodes, so that it tells an observer nothing.
+pub(crate) const SERVER_NAME: &str = "nkad";
 
-/// What the protocol name of connections of applications begins with; the network follows.
+/// Prefix of the ALPN protocol name of application connections; the network follows.
 const APPLICATION_PREFIX: &[u8] = b"nkad-app/1/";
 
-/// What every member of a network has and no other node.
+/// A secret that all members of a network share.
 ///
-/// Each member shows a keyed hash of its own public key beside its certificate. TLS 1.3 encrypts both, and the hash is of
-/// no use to a node that cannot prove the same key.
+/// Each member sends a keyed hash of its own public key beside its certificate. TLS 1.3 encrypts both, and the hash is
+/// useless without the private key.
 #[derive(Clone)]
 pub struct NetworkSecret([u8; 32]);
 
@@ -42,7 +41,7 @@ impl NetworkSecret {
         Self(secret)
     }
 
-    /// What proves that the node with this key has the secret.
+    /// Proves that the node with this key has the secret.
     fn membership(&self, key: &PublicKey) -> blake3::Hash {
         blake3::keyed_hash(&self.0, key.as_bytes())
     }
@@ -55,16 +54,15 @@ impl std::fmt::Debug for NetworkSecret {
     }
 }
 
-/// The halves of a node's TLS configuration: as a client of requests, as one of applications, and as the server of
-/// both.
-pub(super) struct Tls {
-    pub(super) client: Arc<QuicClientConfig>,
-    pub(super) application: Arc<QuicClientConfig>,
-    pub(super) server: Arc<QuicServerConfig>,
+/// The TLS configurations of a node: as client of DHT requests and of applications, and as server of both.
+pub(crate) struct Tls {
+    pub(crate) client: Arc<QuicClientConfig>,
+    pub(crate) application: Arc<QuicClientConfig>,
+    pub(crate) server: Arc<QuicServerConfig>,
 }
 
 impl Tls {
-    pub(super) fn new(
+    pub(crate) fn new(
         keypair: &Keypair,
         network: NetworkId,
         secret: Option<NetworkSecret>,
@@ -119,8 +117,8 @@ impl Tls {
     }
 }
 
-/// The node at the other end of a connection whose handshake is complete.
-pub(super) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
+/// The authenticated peer of a connection, after the handshake.
+pub(crate) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
     let identity = connection
         .peer_identity()?
         .downcast::<Vec<CertificateDer<'static>>>()
@@ -129,8 +127,8 @@ pub(super) fn peer_id(connection: &quinn::Connection) -> Option<NodeId> {
     Some(NodeId::from_public_key(&key))
 }
 
-/// The name that the client of a connection has asked for.
-pub(super) fn server_name(connection: &quinn::Connection) -> Option<String> {
+/// The server name that the client requested.
+pub(crate) fn server_name(connection: &quinn::Connection) -> Option<String> {
     handshake_data(connection)?.server_name
 }
 
@@ -138,13 +136,13 @@ fn handshake_data(connection: &quinn::Connection) -> Option<Box<HandshakeData>> 
     connection.handshake_data()?.downcast().ok()
 }
 
-/// Whether a connection whose handshake is complete is one of applications; else it is one of requests.
-pub(super) fn is_of_applications(connection: &quinn::Connection) -> bool {
+/// Whether a connection is for applications; otherwise it is for DHT requests.
+pub(crate) fn is_of_applications(connection: &quinn::Connection) -> bool {
     let protocol = handshake_data(connection).and_then(|data| data.protocol);
     protocol.is_some_and(|protocol| protocol.starts_with(APPLICATION_PREFIX))
 }
 
-/// The key in a certificate, if it is an Ed25519 key.
+/// The Ed25519 key of a certificate.
 fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
     let spki = ParsedCertificate::try_from(certificate)?.subject_public_key_info();
     let key = spki
@@ -155,8 +153,8 @@ fn public_key(certificate: &CertificateDer<'_>) -> Result<PublicKey, Error> {
         .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))
 }
 
-/// Ring, cut down to what a node of ours offers: one key exchange, two ciphers. AES with 128 bits comes first, because
-/// it is the cheapest one where the processor helps; the other is for those where it does not.
+/// Ring with one key exchange and two ciphers. AES with 128 bits comes first, as it is the fastest with hardware
+/// support.
 fn provider() -> CryptoProvider {
     CryptoProvider {
         cipher_suites: vec![
@@ -179,9 +177,8 @@ fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateDer<'static>
     Ok(parameters.self_signed(&key)?.der().clone())
 }
 
-/// Accepts any certificate that holds an Ed25519 key, of a member if the network has a secret, and proves that the peer
-/// has the secret of that key. Whether it is the peer that was meant is compared after the handshake, where the
-/// expected id is known.
+/// Accepts any certificate with an Ed25519 key whose private key the peer has, and with the membership proof if the
+/// network has a secret. The id is compared after the handshake, where the expected one is known.
 #[derive(Debug)]
 struct Ed25519Only {
     provider: Arc<CryptoProvider>,
@@ -199,7 +196,7 @@ impl Ed25519Only {
         };
         match is_member {
             true => Ok(()),
-            // The peer hears it as the alert `access_denied`.
+            // The peer receives the alert `access_denied`.
             false => Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
             )),

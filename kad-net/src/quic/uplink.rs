@@ -1,20 +1,22 @@
-//! The uplink of this node: large frames take turns on it, and one window for all connections limits what is on its way.
+//! The uplink of this node: large frames take turns on it, and one window for all connections limits what is on its
+//! way.
 //!
 //! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
 //! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are given to QUIC
-//! only as fast as earlier ones are acknowledged, so that packets wait in queues for about [`TARGET`]. The window follows
-//! the delay as that of LEDBAT does (RFC 6817), with one difference: it belongs to the node and not to a connection.
-//! Small frames never wait here.
+//! only as fast as earlier ones are acknowledged, so that packets wait in queues for about [`TARGET`]. The window
+//! follows the delay as that of LEDBAT does (RFC 6817), with one difference: it belongs to the node and not to a
+//! connection. Small frames never wait here.
 //!
 //! A turn is over once the last byte of a frame was given to QUIC. Requests and answers take turns with each other, so
 //! that a node that stores a file still answers. A peer that acknowledges nothing while others do loses its turn after
 //! [`QUIET`].
 
 use std::any::Any;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::mutex::Mutex;
 use bytes::Bytes;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn::{Connection, SendStream, StoppedError, VarInt, WriteError};
@@ -42,17 +44,17 @@ const MAX_WINDOW: u64 = 64 * 1024 * 1024;
 /// packets only.
 const ROUND: Duration = Duration::from_millis(200);
 
-/// The window stops doubling when so many packets in a row have waited for longer than [`TARGET`].
+/// The window stops doubling when this number of packets in a row have waited for longer than [`TARGET`].
 const DELAYED: u32 = 8;
 
-/// A peer that has acknowledged nothing for so long, while others have, gets the rest of its frame at once: QUIC holds it
-/// back until the peer answers.
+/// A peer that has acknowledged nothing for so long, while others have, gets the rest of its frame at once: QUIC holds
+/// it back until the peer answers.
 const QUIET: Duration = Duration::from_millis(250);
 
 /// The same where no peer has acknowledged anything: then the uplink may be down for a moment.
 const OUTAGE: Duration = Duration::from_secs(2);
 
-/// A frame that takes so many times as long as others do, and longer than [`PATIENT`], is given up, so that the next
+/// A frame is abandoned if it takes longer than others by this factor, and longer than [`PATIENT`], so that the next
 /// candidate gets the record.
 const SLOWER: u32 = 10;
 
@@ -61,17 +63,17 @@ const PATIENT: Duration = Duration::from_secs(2);
 
 /// Which queue a large frame waits in.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Queue {
+pub(crate) enum Queue {
     Requests,
     Answers,
 }
 
 /// The right to give bytes to QUIC, until it is dropped.
-pub(super) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
+pub(crate) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
 
 /// Why a large frame was not delivered.
 #[derive(Debug)]
-pub(super) enum Undelivered {
+pub(crate) enum Undelivered {
     /// The stream or its connection is over.
     Broken(WriteError),
     /// The peer takes much longer than others.
@@ -147,8 +149,8 @@ impl Window {
         self.size.saturating_sub(self.in_flight)
     }
 
-    /// So many bytes of large frames were acknowledged by a packet that waited in queues for `wait`, on a path whose
-    /// packets take at least `least` there and back.
+    /// Records that `bytes` of large frames were acknowledged by a packet that was queued for `wait`, on a path whose
+    /// minimum round-trip time is `least`.
     fn on_ack(&mut self, now: Instant, bytes: u64, wait: Duration, least: Duration) {
         let is_full = 2 * self.in_flight >= self.size;
         self.in_flight = self.in_flight.saturating_sub(bytes);
@@ -203,7 +205,7 @@ impl Window {
 
 /// See the first lines of this file.
 #[derive(Debug)]
-pub(super) struct Uplink {
+pub(crate) struct Uplink {
     window: Mutex<Window>,
     /// Notifies the frame whose turn it is of acknowledgements.
     room: Notify,
@@ -218,7 +220,7 @@ pub(super) struct Uplink {
 }
 
 impl Uplink {
-    pub(super) fn new(limits_loopback: bool) -> Arc<Self> {
+    pub(crate) fn new(limits_loopback: bool) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
             window: Mutex::new(Window::new(now)),
@@ -232,13 +234,13 @@ impl Uplink {
     }
 
     /// Whether a frame of this size has to wait for its turn on the way to this peer.
-    pub(super) fn is_queue_for(&self, connection: &Connection, size: usize) -> bool {
+    pub(crate) fn is_queue_for(&self, connection: &Connection, size: usize) -> bool {
         size > LARGE
             && (self.limits_loopback || !connection.remote_address().ip().to_canonical().is_loopback())
     }
 
     /// Waits for the turn to send a large frame.
-    pub(super) async fn turn(&self, queue: Queue) -> Turn<'_> {
+    pub(crate) async fn turn(&self, queue: Queue) -> Turn<'_> {
         // Dropped when the turn has come, so that the next frame of the queue waits for it.
         let _waiting = self.queues[queue as usize].lock().await;
         self.turn.lock().await
@@ -246,7 +248,7 @@ impl Uplink {
 
     /// Sends a frame whose turn has come on a stream, and waits until the peer's host has acknowledged all of it, or is
     /// silent. `first` goes before it.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         connection: &Connection,
         stream: &mut SendStream,
@@ -299,23 +301,23 @@ impl Uplink {
         loop {
             match tokio::time::timeout(QUIET / 2, &mut stopped).await {
                 Ok(Ok(None)) => {
-                    self.lock().on_delivered(begun.elapsed());
+                    self.window.lock().on_delivered(begun.elapsed());
                     return Ok(());
                 }
                 Ok(stopped) => return Err(undelivered(stopped)),
                 Err(_) if lane.as_ref().is_none_or(|lane| lane.0.is_quiet()) => return Ok(()),
-                Err(_) if self.lock().is_slow(begun.elapsed()) => return Err(Undelivered::Slow),
+                Err(_) if self.window.lock().is_slow(begun.elapsed()) => return Err(Undelivered::Slow),
                 Err(_) => {}
             }
         }
     }
 
-    /// Waits until some of so many bytes may be given to QUIC.
+    /// Waits until some of the requested bytes may be given to QUIC.
     async fn grant(&self, lane: &Begun, wanted: usize) -> usize {
         loop {
             let acknowledged = self.room.notified();
             {
-                let mut window = self.lock();
+                let mut window = self.window.lock();
                 let room = usize::try_from(window.room()).unwrap_or(usize::MAX);
                 // No crumbs: each would be a packet.
                 if room >= wanted.min(LEAST as usize / 2) {
@@ -331,15 +333,10 @@ impl Uplink {
                 }
                 // Those that hold the window may be dead.
                 if self.since(&self.heard) > OUTAGE / 2 {
-                    self.lock().in_flight = 0;
+                    self.window.lock().in_flight = 0;
                 }
             }
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Window> {
-        // Nothing panics while it is held, and each state in between is valid.
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn now(&self) -> u64 {
@@ -389,7 +386,7 @@ impl Lane {
         let heard = self.uplink.now();
         self.heard.store(heard, Relaxed);
         self.uplink.heard.store(heard, Relaxed);
-        let mut window = self.uplink.lock();
+        let mut window = self.uplink.window.lock();
         let held = self.in_flight.load(Relaxed);
         let released = held.min(bytes);
         self.in_flight.store(held - released, Relaxed);
@@ -404,7 +401,7 @@ impl Drop for Begun {
     fn drop(&mut self) {
         let lane = &self.0;
         if lane.frames.fetch_sub(1, Relaxed) == 1 {
-            let mut window = lane.uplink.lock();
+            let mut window = lane.uplink.window.lock();
             let left = lane.in_flight.swap(0, Relaxed);
             window.in_flight = window.in_flight.saturating_sub(left);
             drop(window);
@@ -414,9 +411,9 @@ impl Drop for Begun {
 }
 
 /// Makes the congestion controllers of all connections, which are QUIC's own and report to the uplink.
-pub(super) struct Measuring(pub(super) Arc<Uplink>);
+pub(crate) struct MeasuredFactory(pub(crate) Arc<Uplink>);
 
-impl ControllerFactory for Measuring {
+impl ControllerFactory for MeasuredFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let heard = self.0.now();
         Box::new(Measured {
@@ -455,7 +452,7 @@ impl Controller for Measured {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.inner
             .on_congestion_event(now, sent, is_persistent, lost_bytes);
-        self.lane.uplink.lock().on_loss(now, sent);
+        self.lane.uplink.window.lock().on_loss(now, sent);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

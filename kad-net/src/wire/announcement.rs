@@ -11,9 +11,7 @@
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
-use super::contacts::{read_address, write_address};
-use super::{EncodeError, Scope};
-use crate::WireAddress;
+use super::{EncodeAddress, EncodeError, Scope};
 
 /// Marks a payload with an address. It is long enough not to occur by chance.
 const MARKER: &[u8; 8] = b"kad-addr";
@@ -25,9 +23,9 @@ const NO_SOCKETS: u8 = 0;
 ///
 /// # Errors
 /// [`EncodeError::TooManySockets`].
-pub fn announce<A: WireAddress>(address: &A, payload: &[u8]) -> Result<Vec<u8>, EncodeError> {
+pub fn announce<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec<u8>, EncodeError> {
     let mut part = BodyWriter::part();
-    write_address(&mut part, address)?;
+    address.encode(&mut part)?;
     Ok([MARKER, &part.into_part()[..], payload].concat())
 }
 
@@ -44,12 +42,12 @@ pub fn without_address(payload: &[u8]) -> Vec<u8> {
 /// Splits the payload of a provider record into the address, limited to sockets in scope, and the payload of the
 /// application.
 #[must_use]
-pub fn announced<A: WireAddress>(signed: &Bytes, scope: Scope) -> (Option<A>, Bytes) {
+pub fn announced<A: EncodeAddress>(signed: &Bytes, scope: Scope) -> (Option<A>, Bytes) {
     let Some(rest) = signed.strip_prefix(MARKER) else {
         return (None, signed.clone());
     };
     let mut body = BodyReader::new(rest);
-    match read_address(&mut body, scope) {
+    match A::decode(&mut body, scope) {
         Ok(address) => (address, signed.slice_ref(body.rest())),
         Err(_) => (None, signed.clone()),
     }

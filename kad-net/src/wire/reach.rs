@@ -17,9 +17,8 @@ use bytes::Bytes;
 use kad_core::{Duration, NodeId};
 
 pub use self::refusals::ReachRefusal;
-use super::body::{BodyReader, BodyWriter};
-use super::contacts::Socket;
-use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES, Scope, open};
+use super::body::{BodyReader, BodyWriter, open};
+use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES, Scope, read_socket, write_socket};
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::NatClass;
 use crate::nat::relay::{RelayConfig, SessionId};
@@ -111,8 +110,6 @@ pub enum ReachRequest {
         class: NatClass,
         /// Candidate addresses of the sender; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
-        /// Whether the sender asks for [port prediction](crate::nat::birthday), after ordinary hole punching failed.
-        birthday: bool,
     },
 }
 
@@ -166,16 +163,10 @@ pub enum ReachAnswer {
         class: NatClass,
         /// Its candidate addresses; at most [`MAX_CANDIDATES`](crate::nat::candidates::MAX_CANDIDATES).
         candidates: Vec<Candidate>,
-        /// Whether it starts the requested port prediction.
-        birthday: bool,
     },
     /// To any request.
     Refused(ReachRefusal),
 }
-
-/// Number of the extension that requests port prediction in CANDIDATES and accepts it in the answer. Nodes that do
-/// not know it do not accept.
-const EXTENSION_BIRTHDAY: u16 = 2;
 
 /// The longest delay that a frame can express; longer ones are written as this.
 pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
@@ -204,6 +195,12 @@ impl SessionLimits {
 }
 
 impl ReachRequest {
+    /// Whether the recipient has to know the current address of the sender.
+    #[must_use]
+    pub const fn depends_on_address(&self) -> bool {
+        !matches!(self, Self::Release | Self::Close { .. })
+    }
+
     /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
     ///
     /// # Errors
@@ -219,12 +216,8 @@ impl ReachRequest {
     /// If the frame is not a valid request; answer with [`ReachRefusal::of_error`].
     pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
         let (kind, mut body) = begin(frame)?;
-        let mut request = requests::read(kind, &mut body, scope)?;
-        if let Self::Candidates { birthday, .. } = &mut request {
-            *birthday = read_birthday(body)?;
-        } else {
-            body.finish()?;
-        }
+        let request = requests::read(kind, &mut body, scope)?;
+        body.finish()?;
         Ok(request)
     }
 }
@@ -253,13 +246,11 @@ impl ReachAnswer {
     pub fn decode(frame: &Bytes, asked: &ReachRequest, scope: Scope) -> Result<Self, DecodeError> {
         let (kind, mut body) = begin(frame)?;
         let mut answer = answers::read(kind, requests::kind(asked), &mut body, scope)?;
-        match &mut answer {
-            Self::Candidates { birthday, .. } => *birthday = read_birthday(body)?,
-            Self::Hello { also, .. } => {
-                let extension = body.finish_with(Some(EXTENSION_ALSO))?;
-                *also = extension.map(read_also).transpose()?;
-            }
-            _ => body.finish()?,
+        if let Self::Hello { also, .. } = &mut answer {
+            let extension = body.finish_with(Some(EXTENSION_ALSO))?;
+            *also = extension.map(read_also).transpose()?;
+        } else {
+            body.finish()?;
         }
         Ok(answer)
     }
@@ -271,16 +262,6 @@ fn begin(frame: &Bytes) -> Result<(u8, BodyReader<'_>), DecodeError> {
     }
     let (header, body) = open(frame)?;
     Ok((header.kind, body))
-}
-
-/// Ends a CANDIDATES frame.
-fn write_birthday(body: BodyWriter, birthday: bool) -> Result<Bytes, EncodeError> {
-    body.finish_with(birthday.then_some((EXTENSION_BIRTHDAY, &[])))
-}
-
-fn read_birthday(body: BodyReader<'_>) -> Result<bool, DecodeError> {
-    let extension = body.finish_with(Some(EXTENSION_BIRTHDAY))?;
-    Ok(extension.is_some())
 }
 
 /// Number of the extension with the other address in the answer to HELLO.
@@ -301,7 +282,7 @@ fn read_also(part: &[u8]) -> Result<SocketAddr, DecodeError> {
     }
 }
 
-/// An encoded IP address: a [`Socket`] without the port.
+/// An encoded IP address: a socket without the port.
 #[derive(Clone, Copy, Encode, Decode)]
 enum Host {
     V4([u8; 4]),
@@ -320,14 +301,6 @@ fn read_host(body: &mut BodyReader<'_>) -> Result<IpAddr, DecodeError> {
         Host::V4(ip) => IpAddr::from(ip),
         Host::V6(ip) => IpAddr::from(ip).to_canonical(),
     })
-}
-
-fn write_socket(body: &mut BodyWriter, socket: SocketAddr) -> Result<(), EncodeError> {
-    body.value(&Socket::from(socket))
-}
-
-fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError> {
-    body.value::<Socket>().map(SocketAddr::from)
 }
 
 fn write_session(body: &mut BodyWriter, session: SessionId) -> Result<(), EncodeError> {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use kad_core::Keypair;
-use kad_net::conformance::{self, Duty, Factory};
+use kad_net::conformance::{self, Factory, Requirement};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 
 use self::planted::{Fault, Planted};
@@ -76,26 +76,29 @@ async fn memory_does_its_duties_on_slow_paths() {
 
 #[tokio::test(start_paused = true)]
 async fn a_fault_is_found_in_the_duty_that_it_breaks() {
-    for (fault, duty) in [
+    for (fault, requirement) in [
         (Fault::None, None),
-        (Fault::SaysItIsTheAsker, Some(Duty::ProvenIdentities)),
-        (Fault::AsksAnybody, Some(Duty::WrongIdentityRefused)),
-        (Fault::IdentifiesItself, Some(Duty::Identify)),
-        (Fault::CutsFrames, Some(Duty::FrameSizes)),
-        (Fault::AnswersAnything, Some(Duty::FrameSizes)),
-        (Fault::MixesUpAnswers, Some(Duty::ManyAtOnce)),
-        (Fault::SendsHalfWhenDropped, Some(Duty::CancelledRequest)),
-        (Fault::LosesWhenAcceptIsDropped, Some(Duty::CancelledAccept)),
-        (Fault::NeverDropsReplies, Some(Duty::DroppedReply)),
-        (Fault::WaitsForNobody, Some(Duty::Nowhere)),
-        (Fault::IsNeverWarm, Some(Duty::Warmth)),
-        (Fault::IsAlwaysWarm, Some(Duty::Warmth)),
-        (Fault::CountsTheDial, Some(Duty::RoundTrips)),
-        (Fault::TookNoTime, Some(Duty::RoundTrips)),
-        (Fault::AcceptsForever, Some(Duty::Close)),
-        (Fault::WaitsForTheClosed, Some(Duty::PeerClosed)),
+        (Fault::SaysItIsTheAsker, Some(Requirement::ProvenIdentities)),
+        (Fault::AsksAnybody, Some(Requirement::WrongIdentityRefused)),
+        (Fault::IdentifiesItself, Some(Requirement::Identify)),
+        (Fault::CutsFrames, Some(Requirement::FrameSizes)),
+        (Fault::AnswersAnything, Some(Requirement::FrameSizes)),
+        (Fault::MixesUpAnswers, Some(Requirement::ManyAtOnce)),
+        (Fault::SendsHalfWhenDropped, Some(Requirement::CancelledRequest)),
+        (
+            Fault::LosesWhenAcceptIsDropped,
+            Some(Requirement::CancelledAccept),
+        ),
+        (Fault::NeverDropsReplies, Some(Requirement::DroppedReply)),
+        (Fault::WaitsForNobody, Some(Requirement::Nowhere)),
+        (Fault::IsNeverWarm, Some(Requirement::Warmth)),
+        (Fault::IsAlwaysWarm, Some(Requirement::Warmth)),
+        (Fault::CountsTheDial, Some(Requirement::RoundTrips)),
+        (Fault::TookNoTime, Some(Requirement::RoundTrips)),
+        (Fault::AcceptsForever, Some(Requirement::Close)),
+        (Fault::WaitsForTheClosed, Some(Requirement::PeerClosed)),
     ] {
-        // Where the way takes no time, dialling takes none, and who counts it does no harm.
+        // Without latency a dial takes no time, so counting it does no harm.
         let conditions = match fault {
             Fault::CountsTheDial => Conditions {
                 delay: WAY..=WAY,
@@ -105,8 +108,8 @@ async fn a_fault_is_found_in_the_duty_that_it_breaks() {
         };
         let found = conformance::run(&Faulty(Memory::new(conditions), fault)).await;
         assert_eq!(
-            found.as_ref().err().map(|broken| broken.duty),
-            duty,
+            found.as_ref().err().map(|violation| violation.requirement),
+            requirement,
             "{fault:?}: {found:?}"
         );
     }

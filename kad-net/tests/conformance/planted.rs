@@ -17,7 +17,7 @@ pub(crate) enum Fault {
     None,
     /// Inbound requests carry the local id as their sender.
     SaysItIsTheAsker,
-    /// Requests go to whoever is at the address.
+    /// Requests go to whichever node is at the address.
     AsksAnybody,
     /// Says that it is itself, wherever it looks.
     IdentifiesItself,
@@ -33,7 +33,7 @@ pub(crate) enum Fault {
     LosesWhenAcceptIsDropped,
     /// Keeps replies that were dropped.
     NeverDropsReplies,
-    /// Waits for ever where nobody is.
+    /// Waits forever if no node is at the address.
     WaitsForNobody,
     IsNeverWarm,
     IsAlwaysWarm,

@@ -8,7 +8,7 @@ use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
 
 struct Quic {
     network: NetworkId,
-    /// A port that is taken, and at which nobody answers.
+    /// A port that is bound but never answers.
     silent: UdpSocket,
 }
 

@@ -30,7 +30,7 @@ fn reason(error: std::io::Error) -> StreamError {
 }
 
 #[tokio::test]
-async fn what_one_writes_the_other_reads_whoever_opened_the_stream() {
+async fn what_one_writes_the_other_reads_whichever_end_opened_the_stream() {
     let (a, b) = (node(1), node(2));
     let (ours, theirs) = connected(&a, &b).await;
     assert_eq!((ours.peer(), theirs.peer()), (b.local().id, a.local().id));
@@ -66,7 +66,7 @@ async fn what_was_shut_down_arrives_although_stream_and_connection_are_dropped()
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&vec![7; 500_000]).await.unwrap();
     writing.shutdown().await.unwrap();
-    // Nobody of ours reads, so the peer is told so; what was written is whole all the same.
+    // This end does not read, and the peer is notified of that; the written data still arrives in full.
     drop((writing, ours));
     let mut reading = soon(theirs.accept()).await.unwrap();
     let mut all = Vec::new();
@@ -123,7 +123,7 @@ async fn a_stream_that_is_dropped_before_its_end_never_looks_whole() {
 }
 
 #[tokio::test]
-async fn nobody_is_connected_to_who_does_not_listen() {
+async fn connecting_to_a_peer_that_does_not_listen_fails() {
     let (a, b) = (node(1), node(2));
     let error = soon(a.connect_at(&b.local(), protocol("test/1")))
         .await
@@ -171,7 +171,7 @@ async fn nobody_is_connected_to_who_does_not_listen() {
 }
 
 #[tokio::test]
-async fn connections_that_nobody_accepts_are_refused_beyond_their_bound() {
+async fn unaccepted_connections_are_refused_beyond_their_bound() {
     let (a, b) = (node(1), node(2));
     let _listener = b.listen(protocol("test/1")).unwrap();
     let mut held = Vec::new();
@@ -277,22 +277,22 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
     let (a, b) = (node(1), node(2));
     let (ours, _theirs) = connected(&a, &b).await;
     let mut stream = ours.open().await.unwrap();
-    // Its power goes, so nobody learns of the end.
+    // It loses power, so its peer is not notified.
     b.silence();
     let mut path = ours.path();
     soon(path.wait_for(|path| path.kind.is_none())).await.unwrap();
     let b = node(2);
     let _listener = b.listen(protocol("test/1")).unwrap();
-    // Whoever looks for paths finds the new one.
+    // The search for paths finds the new one.
     let _again = soon(a.connect_at(&b.local(), protocol("test/1"))).await.unwrap();
-    // The stream has told it already, or this does.
+    // The stream has reported it already, or this does.
     let _ = stream.write_all(b"are you there?").await;
     assert_eq!(soon(ours.closed()).await, ConnectionError::Forgotten);
     assert!(stream.write(b"x").await.is_err());
 }
 
 #[tokio::test]
-async fn a_transport_that_closes_ends_its_connections_and_waits_for_nobody() {
+async fn a_transport_that_closes_ends_its_connections_without_waiting() {
     let (a, b) = (node(1), node(2));
     let (ours, theirs) = connected(&a, &b).await;
     let mut one = ours.open().await.unwrap();

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kad_core::Contact;
-use kad_net::card::Card;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
+use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    Connection, ConnectionError, Protocol, QuicAddress, QuicConfig, QuicLimits, QuicTransport, Stream,
-    Witnessed,
+    AddressHints, Connection, ConnectionError, Protocol, QuicAddress, QuicConfig, QuicLimits, QuicTransport,
+    Stream,
 };
 use kad_net::{Transport, WireAddress};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -29,9 +29,9 @@ const SHORT: Duration = Duration::from_secs(4);
 const PIECES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(400);
 
-fn waiting(n: u8, path_patience: Duration) -> Arc<QuicTransport> {
+fn waiting(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
     let limits = QuicLimits {
-        path_patience,
+        path_timeout,
         ..QuicLimits::default()
     };
     bind(QuicConfig { limits, ..config(n) })
@@ -176,7 +176,7 @@ async fn the_writer_learns_that_everything_was_read_although_the_reader_closes_f
 }
 
 #[tokio::test]
-async fn a_peer_that_shuts_down_has_closed_its_connections_although_nobody_closed_them() {
+async fn a_peer_that_shuts_down_closes_its_connections_implicitly() {
     let (a, b) = (node(1), node(2));
     let (ours, theirs) = connected(&a, &b).await;
     let mut stream = ours.open().await.unwrap();
@@ -260,7 +260,7 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
     let lost = path.wait_for(|path| path.kind.is_none());
     timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
     cut.store(false, Ordering::Relaxed);
-    // Here nobody looks for a path; a second connection brings one.
+    // Nothing searches for a path here; a second connection provides one.
     let _again = soon(a.connect_at(&to, Protocol::new("test/2").unwrap())).await;
     soon(reading.read_to_end(&mut all)).await.unwrap();
     assert!(all == bytes(3 * WINDOW), "{} bytes", all.len());
@@ -269,20 +269,20 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
 }
 
 #[tokio::test]
-async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_card() {
+async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_record() {
     let (a, b) = (node(1), node(2));
     let place = b.local().address.sockets()[0];
     let (address, cut) = cable(place).await;
-    let card = |address| Card {
+    let peer_record = |address| PeerRecord {
         candidates: vec![Candidate {
             address,
             kind: CandidateKind::Verified,
         }],
-        ..Card::default()
+        ..PeerRecord::default()
     };
     let protocol = Protocol::new("test/1").unwrap();
     let listener = b.listen(protocol.clone()).unwrap();
-    let (id, before) = (b.local().id, card(address));
+    let (id, before) = (b.local().id, peer_record(address));
     let connecting = a.connect(id, &before, protocol);
     let (ours, theirs) = soon(async { tokio::join!(connecting, listener.accept()) }).await;
     let (ours, theirs) = (ours.unwrap(), theirs.unwrap());
@@ -295,7 +295,7 @@ async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_card() {
     let mut path = ours.path();
     let lost = path.wait_for(|path| path.kind.is_none());
     timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
-    a.update_card(id, &card(place), &Witnessed::default());
+    a.update_peer_record(id, &peer_record(place), &AddressHints::default());
     let mut all = String::new();
     soon(reading.read_to_string(&mut all)).await.unwrap();
     assert_eq!(all, "before, after");

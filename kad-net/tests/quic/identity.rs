@@ -1,4 +1,4 @@
-//! Who is at the other end is proven, or nothing happens.
+//! Tests that nothing is exchanged unless the peer is authenticated.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ async fn both_sides_learn_the_id_of_the_other() {
 }
 
 #[tokio::test]
-async fn somebody_else_at_the_address_is_not_asked() {
+async fn another_node_at_the_address_is_not_asked() {
     let (a, b) = (node(1), echo(2));
     let to = Contact::new(key(3).node_id(), b.local().address);
     let error = ask(&a, &to, b"x").await.unwrap_err();
@@ -44,7 +44,7 @@ async fn somebody_else_at_the_address_is_not_asked() {
 }
 
 #[tokio::test]
-async fn member_of_another_network_is_told_apart() {
+async fn member_of_another_network_is_recognised() {
     let a = node(1);
     let other = NetworkId::new("other", &Parameters::default());
     let b = bind(QuicConfig {

@@ -173,7 +173,7 @@ async fn close_ends_everything() {
     );
     assert_eq!(a.stats().connections, 0);
     soon(a.close()).await;
-    // The port is free, and the peer was told.
+    // The port is free, and the peer was notified.
     drop(bind(QuicConfig {
         listen: a.local().address.sockets().to_vec(),
         ..config(1)

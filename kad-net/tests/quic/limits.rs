@@ -111,7 +111,7 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
 }
 
 #[tokio::test]
-async fn callers_with_requests_that_are_never_whole_keep_nobody_out_and_stop_no_dial() {
+async fn incomplete_requests_block_neither_other_callers_nor_dials() {
     let a = crowded();
     serve_echo(&a);
     let (mut crowd, mut streams) = (Vec::new(), Vec::new());

@@ -128,7 +128,7 @@ pub(crate) fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKey
     (certificate.der().clone(), PrivateKeyDer::Pkcs8(der))
 }
 
-/// Believes everybody.
+/// Accepts every peer without verification.
 #[derive(Debug)]
 struct Anyone;
 

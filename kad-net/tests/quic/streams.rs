@@ -31,7 +31,7 @@ async fn frame_too_large_is_not_sent() {
 }
 
 #[tokio::test]
-async fn request_too_large_is_refused_by_who_gets_it() {
+async fn request_too_large_is_refused_by_the_receiver() {
     let a = echo(1);
     let connection = Plain::member(2).connect(&a).await;
     let (mut send, mut recv) = connection.open_bi().await.unwrap();
@@ -55,7 +55,7 @@ async fn request_too_large_is_refused_by_who_gets_it() {
 }
 
 #[tokio::test]
-async fn answer_too_large_is_refused_by_who_gets_it() {
+async fn answer_too_large_is_refused_by_the_receiver() {
     let a = node(1);
     let connection = Plain::member(2).connect(&a).await;
     eventually("the connection is in the pool", || a.stats().connections == 1).await;
@@ -176,7 +176,7 @@ async fn peer_that_gives_up_stops_the_answer() {
     let inbound = soon(b.accept()).await.unwrap();
     asking.abort();
     let _ = asking.await;
-    // More than the window holds in no case: it must end although nobody reads it.
+    // More than the window holds in no case: it must end although it is never read.
     soon(inbound.reply.send(Bytes::from(vec![0; MAX_FRAME]))).await;
     assert_eq!(a.stats().bytes_received, 0);
 }

@@ -36,7 +36,7 @@ async fn say(connection: &quinn::Connection, bytes: &[u8]) -> (SendStream, RecvS
     (send, recv)
 }
 
-/// The code with which a stream is reset, after so many bytes.
+/// The code with which a stream is reset, after the given number of bytes.
 async fn refusal(recv: &mut RecvStream) -> u64 {
     let mut byte = [0];
     loop {
@@ -155,7 +155,7 @@ async fn only_the_key_that_opened_a_connection_may_carry_it_and_only_once() {
 }
 
 #[tokio::test]
-async fn what_carries_a_connection_that_nobody_asked_for_is_closed() {
+async fn the_carrier_of_an_unsolicited_connection_is_closed() {
     let limits = QuicLimits {
         stream_deadline: Duration::from_millis(200),
         ..QuicLimits::default()
@@ -184,9 +184,11 @@ async fn a_peer_that_does_not_answer_when_it_is_asked_for_a_connection_is_given_
     // So the path is known to be in use.
     let _connection = victim.connected(&plain, &peer, 7).await;
     let protocol = Protocol::new("test").unwrap();
-    let card = kad_net::card::Card::default();
+    let peer_record = kad_net::peer_record::PeerRecord::default();
     let id = key(2).node_id();
-    let refused = soon(victim.node.connect(id, &card, protocol)).await.unwrap_err();
+    let refused = soon(victim.node.connect(id, &peer_record, protocol))
+        .await
+        .unwrap_err();
     assert!(refused.to_string().contains("did not answer"), "{refused}");
     assert!(peer.close_reason().is_none(), "the path is as good as before");
 }

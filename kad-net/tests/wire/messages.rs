@@ -6,9 +6,9 @@ use kad_core::record::MARK_MASK;
 use kad_core::summary::{MAX_COMPARED, MAX_MARKS};
 use kad_core::{
     Announcement, Contact, Difference, Duration, FindValue, Fingerprint, Found, Key, Keypair, Kind,
-    MAX_CARD_BYTES, MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_RECORDS, MutableVersion, NodeId, Offered, Prefix,
-    Record, RecordError, Rejection, ReplicaClass, Request, Response, Segment, StoreEntry, UnixTime, Verdict,
-    Want,
+    MAX_CLOSER, MAX_OFFER_HOLDERS, MAX_PEER_RECORD_BYTES, MAX_RECORDS, MutableVersion, NodeId, Offered,
+    Prefix, Record, RecordError, Rejection, ReplicaClass, Request, Response, Segment, StoreEntry, UnixTime,
+    Verdict, Want,
 };
 use proptest::array;
 use proptest::collection::vec;
@@ -189,7 +189,7 @@ fn offered() -> impl Strategy<Value = Offered> {
 pub(crate) fn request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::Ping),
-        (key(), any::<bool>()).prop_map(|(target, card)| Request::FindNode { target, card }),
+        (key(), any::<bool>()).prop_map(|(target, peer_record)| Request::FindNode { target, peer_record }),
         find_value().prop_map(Request::FindValue),
         entries().prop_map(|entries| Request::Store { entries }),
         vec(offered(), 0..=MAX_RECORDS).prop_map(|entries| Request::Offer { entries }),
@@ -225,7 +225,7 @@ fn verdict() -> impl Strategy<Value = Verdict> {
         record_error().prop_map(Verdict::Refused),
         Just(Verdict::Failed),
         Just(Verdict::NotNear),
-        Just(Verdict::TooOften),
+        Just(Verdict::RateLimited),
         Just(Verdict::StoresNothing),
     ]
 }
@@ -269,7 +269,7 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
                     after,
                     ..asked(key, Want::Record, 0)
                 };
-                // A page is in order, and names nobody twice.
+                // A page is sorted and has no duplicates.
                 found.sort_by_key(|found| turn(&asked, found));
                 found.dedup_by_key(|found| turn(&asked, found));
                 (asked, found)
@@ -290,7 +290,7 @@ fn found(kind: Kind) -> BoxedStrategy<(FindValue, Vec<Found>)> {
 /// Where a record comes in a page.
 fn turn(asked: &FindValue, found: &Found) -> Option<(bool, NodeId)> {
     match found {
-        Found::Record(record) => Some(asked.turn_of(record.slot().provider)),
+        Found::Record(record) => Some(asked.page_position(record.slot().provider)),
         Found::Digest { .. } => None,
     }
 }
@@ -301,21 +301,23 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         let unix = UnixTime::from_secs(unix);
         (Request::Ping, Response::Pong { unix, observed })
     });
-    let card = option::of(record(Kind::Mutable));
-    let nodes = (key(), card, contacts(family)).prop_map(|(target, card, closer)| {
-        let card = card.filter(|card| card.as_bytes().len() <= MAX_CARD_BYTES);
-        let target = card.as_ref().map_or(target, Record::key);
+    let peer_record = option::of(record(Kind::Mutable));
+    let nodes = (key(), peer_record, contacts(family)).prop_map(|(target, peer_record, closer)| {
+        let peer_record =
+            peer_record.filter(|peer_record| peer_record.as_bytes().len() <= MAX_PEER_RECORD_BYTES);
+        let target = peer_record.as_ref().map_or(target, Record::key);
         let asked = Request::FindNode {
             target,
-            card: card.is_some(),
+            peer_record: peer_record.is_some(),
         };
-        (asked, Response::Nodes { closer, card })
+        (asked, Response::Nodes { closer, peer_record })
     });
     let values = (kind().prop_flat_map(found), option::of(id()), contacts(family)).prop_map(
         |((asked, found), next, closer)| {
             // The next page comes after this one.
             let last = found.last().and_then(|found| turn(&asked, found));
-            let next = next.filter(|&next| asked.after != Some(next) && Some(asked.turn_of(next)) >= last);
+            let next =
+                next.filter(|&next| asked.after != Some(next) && Some(asked.page_position(next)) >= last);
             (
                 Request::FindValue(asked),
                 Response::Values { found, next, closer },

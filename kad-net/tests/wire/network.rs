@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use kad_core::{Address, NetworkId, Parameters, Rules, UnixTime};
 use kad_net::WireAddress;
-use kad_net::wire::{Codec, Scope};
+use kad_net::wire::body::{BodyReader, BodyWriter};
+use kad_net::wire::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, read_sockets, write_sockets};
 
 /// When all of this happens.
 pub(crate) const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -21,6 +22,17 @@ impl fmt::Display for Sockets {
 }
 
 impl Address for Sockets {}
+
+impl EncodeAddress for Sockets {
+    fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
+        write_sockets(body, &self.0)
+    }
+
+    fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
+        let sockets = read_sockets(body, scope)?;
+        Ok((!sockets.is_empty()).then_some(Self(sockets)))
+    }
+}
 
 impl WireAddress for Sockets {
     fn from_sockets(sockets: &[SocketAddr]) -> Option<Self> {

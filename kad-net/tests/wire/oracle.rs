@@ -121,7 +121,7 @@ fn verdict(verdict: &Verdict) -> (u8, u64) {
         Verdict::Refused(RecordError::FromTheFuture) => (5, 8),
         Verdict::Refused(RecordError::Denied) => (5, 9),
         Verdict::NotNear => (7, 0),
-        Verdict::TooOften => (8, 0),
+        Verdict::RateLimited => (8, 0),
         Verdict::StoresNothing => (9, 0),
         Verdict::Wanted => (10, 0),
         _ => (6, 0),
@@ -153,8 +153,8 @@ proptest! {
         let frame = codec().encode_request(NOW, false, &request).unwrap();
         match &request {
             Request::Ping => oracle!(&frame, (Extensions,), (none(),)),
-            Request::FindNode { target, card } => {
-                let extensions = if *card { vec![(1, Vec::new())] } else { none() };
+            Request::FindNode { target, peer_record } => {
+                let extensions = if *peer_record { vec![(1, Vec::new())] } else { none() };
                 oracle!(&frame, ([u8; 32], Extensions), (target.to_bytes(), extensions));
             }
             Request::FindValue(find) => {
@@ -197,8 +197,8 @@ proptest! {
                 let observed = observed.0.iter().map(v4).collect();
                 oracle!(&frame, (u64, Vec<V4>, Extensions), (unix.as_secs(), observed, none()));
             }
-            Response::Nodes { closer, card } => {
-                let extensions = card.iter().map(|card| (1, card.as_bytes().to_vec())).collect();
+            Response::Nodes { closer, peer_record } => {
+                let extensions = peer_record.iter().map(|peer_record| (1, peer_record.as_bytes().to_vec())).collect();
                 oracle!(&frame, (Contacts<V4>, Extensions), (contacts(closer, v4), extensions));
             }
             Response::Values { found, next, closer } => {
@@ -259,7 +259,7 @@ proptest! {
     #[test]
     fn contacts_of_the_other_family_have_the_same_bytes(closer in super::messages::contacts(Family::V6)) {
         let mirrored = contacts(&closer, v6);
-        let frame = codec().encode_response(NOW, &Response::Nodes { closer, card: None }).unwrap();
+        let frame = codec().encode_response(NOW, &Response::Nodes { closer, peer_record: None }).unwrap();
         oracle!(&frame, (Contacts<V6>, Extensions), (mirrored, none()));
     }
 }

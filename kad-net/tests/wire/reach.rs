@@ -86,17 +86,12 @@ fn request() -> impl Strategy<Value = ReachRequest> {
         session().prop_map(|session| ReachRequest::Close { session }),
         session().prop_map(|session| ReachRequest::Meet { session }),
         (session(), wait()).prop_map(|(session, wait)| ReachRequest::Go { session, wait }),
-        (class(), candidates(), any::<bool>()).prop_map(|(class, candidates, birthday)| {
-            ReachRequest::Candidates {
-                class,
-                candidates,
-                birthday,
-            }
-        }),
+        (class(), candidates())
+            .prop_map(|(class, candidates)| ReachRequest::Candidates { class, candidates }),
     ]
 }
 
-const REFUSALS: [ReachRefusal; 11] = [
+const REFUSALS: [ReachRefusal; 12] = [
     ReachRefusal::Unsupported,
     ReachRefusal::Malformed,
     ReachRefusal::Busy,
@@ -108,6 +103,7 @@ const REFUSALS: [ReachRefusal; 11] = [
     ReachRefusal::NoReservation,
     ReachRefusal::Same,
     ReachRefusal::NoSession,
+    ReachRefusal::AddressChanged,
 ];
 
 /// A request, and an answer that may be given to it.
@@ -147,11 +143,7 @@ fn exchange() -> impl Strategy<Value = (ReachRequest, ReachAnswer)> {
                     limits,
                 },
                 ReachRequest::Meet { .. } => ReachAnswer::Meet { wait },
-                ReachRequest::Candidates { .. } => ReachAnswer::Candidates {
-                    class,
-                    candidates,
-                    birthday: flags[0],
-                },
+                ReachRequest::Candidates { .. } => ReachAnswer::Candidates { class, candidates },
                 _ => ReachAnswer::Done,
             };
             (asked, answer)
@@ -304,7 +296,6 @@ fn candidates_outside_of_the_scope_are_left_out() {
     let asked = ReachRequest::Candidates {
         class: NatClass::Unknown,
         candidates: vec![lan, candidate("10.0.0.1:4000", CandidateKind::Observed), far],
-        birthday: false,
     };
     let read = ReachRequest::decode(&asked.encode().unwrap(), Scope::Global);
     let ReachRequest::Candidates { candidates, .. } = read.unwrap() else {
@@ -409,20 +400,9 @@ fn requests() -> Vec<(&'static str, ReachRequest)> {
                         kind: CandidateKind::Observed,
                     },
                 ],
-                birthday: false,
             },
         ),
-        ("candidates, many ports", many_ports()),
     ]
-}
-
-/// Asks for an attempt by many ports.
-fn many_ports() -> ReachRequest {
-    ReachRequest::Candidates {
-        class: NatClass::EndpointIndependent,
-        candidates: Vec::new(),
-        birthday: true,
-    }
 }
 
 /// Each answer of the document, and the request that it answers.
@@ -449,10 +429,9 @@ fn answers() -> Vec<(&'static str, ReachRequest, ReachAnswer)> {
         limits,
     };
     let meet = ReachAnswer::Meet { wait: Duration::ZERO };
-    let candidates = |birthday| ReachAnswer::Candidates {
+    let candidates = ReachAnswer::Candidates {
         class: NatClass::EndpointDependent,
         candidates: Vec::new(),
-        birthday,
     };
     let hello_of_both = ReachAnswer::Hello {
         observed: seen(),
@@ -481,11 +460,9 @@ fn answers() -> Vec<(&'static str, ReachRequest, ReachAnswer)> {
             ReachRequest::Candidates {
                 class: NatClass::Unknown,
                 candidates: Vec::new(),
-                birthday: false,
             },
-            candidates(false),
+            candidates,
         ),
-        ("candidates, begun", many_ports(), candidates(true)),
         (
             "refused, no place",
             ReachRequest::Open { to: id_of(2) },

@@ -11,7 +11,7 @@ use super::network::{NOW, Sockets, codec};
 /// Bytes of memory for each byte of a frame: a verdict takes 2 on the wire and 16 in memory, a contact 33 and 56.
 const MEMORY_PER_BYTE: usize = 48;
 
-/// Reads a frame as a request; what can be read says the same again when it is written anew.
+/// Decodes a frame as a request, and checks that a valid one is unchanged by a round trip through the encoder.
 pub(crate) fn try_request(frame: &Bytes) {
     let Ok(incoming) = codec().decode_request(NOW, frame.clone()) else {
         return;
@@ -82,7 +82,7 @@ pub(crate) fn questions() -> [Request; 7] {
         Request::Ping,
         Request::FindNode {
             target: Key::default(),
-            card: true,
+            peer_record: true,
         },
         Request::FindValue(find),
         Request::FindValue(digests),

@@ -11,9 +11,9 @@ use kad_core::{
     StoreEntry, UnixTime, Verdict, Want,
 };
 
-use kad_net::card::Card;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::NatClass;
+use kad_net::peer_record::PeerRecord;
 
 use super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
 
@@ -53,17 +53,17 @@ pub(crate) fn printed(mark: &str) -> BTreeMap<String, String> {
     vectors
 }
 
-fn card() -> Record {
+fn peer_record() -> Record {
     mutable(b"", 3, Some(b"card"))
 }
 
 /// What a node behind a NAT says of itself.
-fn card_value() -> Vec<u8> {
+fn peer_record_value() -> Vec<u8> {
     let candidate = |kind, address: &str| Candidate {
         address: address.parse().unwrap(),
         kind,
     };
-    let card = Card {
+    let peer_record = PeerRecord {
         candidates: vec![
             candidate(CandidateKind::Observed, "192.0.2.1:4000"),
             candidate(CandidateKind::Lan, "10.0.0.7:4001"),
@@ -72,7 +72,7 @@ fn card_value() -> Vec<u8> {
         relays: vec![contact(2, &["192.0.2.2:250", "[2001:db8::2]:251"])],
         serves: false,
     };
-    card.encode().unwrap()
+    peer_record.encode().unwrap()
 }
 
 fn mutable(salt: &[u8], seq: u64, value: Option<&[u8]>) -> Record {
@@ -91,8 +91,8 @@ fn immutable() -> Record {
     Record::immutable(b"hello", NOW + day, &rules(), NOW).unwrap()
 }
 
-/// The root of a file of 61441 zero bytes with all replicas: version, level, total, no code, no seal, and the keys of its
-/// two chunks.
+/// The root of a file of 61441 zero bytes with all replicas: version, level, total, no code, no seal, and the keys of
+/// its two chunks.
 fn file_index() -> Record {
     let mut node = vec![2, 1];
     node.extend(61_441_u64.to_be_bytes());
@@ -199,15 +199,15 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
             false,
             Request::FindNode {
                 target: immutable_key(Content::PLAIN, b"hello"),
-                card: false,
+                peer_record: false,
             },
         ),
         (
-            "find_node with card",
+            "find_node with peer record",
             false,
             Request::FindNode {
-                target: card().key(),
-                card: true,
+                target: peer_record().key(),
+                peer_record: true,
             },
         ),
         (
@@ -259,7 +259,7 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         Verdict::Refused(RecordError::BadSignature),
         Verdict::Failed,
         Verdict::NotNear,
-        Verdict::TooOften,
+        Verdict::RateLimited,
         Verdict::StoresNothing,
         Verdict::Refused(RecordError::Denied),
         Verdict::Wanted,
@@ -280,21 +280,24 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
         ("pong, IPv6", Request::Ping, pong(250, "[2001:db8::1]:65535")),
         (
             "nodes",
-            Request::FindNode { target, card: false },
+            Request::FindNode {
+                target,
+                peer_record: false,
+            },
             Response::Nodes {
                 closer: closer(),
-                card: None,
+                peer_record: None,
             },
         ),
         (
-            "nodes with card",
+            "nodes with peer record",
             Request::FindNode {
-                target: card().key(),
-                card: true,
+                target: peer_record().key(),
+                peer_record: true,
             },
             Response::Nodes {
                 closer: closer(),
-                card: Some(card()),
+                peer_record: Some(peer_record()),
             },
         ),
         (
@@ -403,7 +406,7 @@ fn names() -> Vec<(String, String)> {
             "key of public key 1 and salt blog",
             mutable_key(&keypair(1).public(), b"blog"),
         ),
-        ("value of a card".to_owned(), hex(&card_value())),
+        ("value of a peer record".to_owned(), hex(&peer_record_value())),
         (
             "fingerprint of 100 values".to_owned(),
             hex(&fingerprint(&numbers()).hash),
@@ -418,7 +421,7 @@ fn records() -> Vec<(&'static str, Record)> {
         ("record, file index", file_index()),
         ("record, mutable blog", mutable(b"blog", 7, Some(b"post"))),
         ("record, mutable tombstone", mutable(b"blog", 8, None)),
-        ("record, card", card()),
+        ("record, peer record", peer_record()),
         ("record, provider", provider(Some(b"here"))),
         ("record, provider withdrawal", provider(None)),
     ]

@@ -1,4 +1,4 @@
-//! The parts of a node, put together.
+//! Starts the tasks of a node.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
@@ -11,36 +11,42 @@ use kad_net::wire::{Codec, Scope};
 use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
-use super::ending::{Ending, ending};
+use super::Builder;
+use super::shutdown::{Shutdown, ending};
 use super::sockets::{Silence, Sockets};
-use super::{Builder, DataDirectory};
-use crate::card::{CardKeeper, PAUSE};
-use crate::driver::{Clock, Driver, Parts, unix_now};
-use crate::full_table::Walker;
-use crate::join::{Company, JoinState, Joiner, Proof, identify};
-use crate::node::{Applications, Asker, Doors, Inner, Start};
-use crate::policy::Policy;
-use crate::role::{Presence, RoleKeeper, first_role};
+use crate::clock::{Clock, unix_now};
+use crate::connectivity::join::{Joiner, Proof};
+use crate::connectivity::local_network::LocalNetwork;
+use crate::connectivity::peer_record::{PAUSE, PeerRecordPublisher};
+use crate::connectivity::role::{Reachability, RoleUpdater, first_role};
+use crate::connectivity::saved_contacts;
+use crate::crawl::full_table::TableCrawler;
+use crate::engine::driver::{Driver, Parts};
+use crate::engine::handle::{DriverHandle, Start};
+use crate::engine::membership::{JoinState, TableState};
+use crate::node::{Applications, Inner, TransportAccess, WithdrawRecord};
+use crate::peer::identify;
+use crate::storage::data_directory::DataDirectory;
+use crate::storage::policy::Policy;
 use crate::storage::{self, Storage};
-use crate::surroundings::{Host, Surroundings};
-use crate::{Node, Role, RoleChoice, SpawnError, TableMode, private, snapshot};
+use crate::{Node, Role, RoleChoice, SpawnError, TableMode, private};
 
-/// Commands that wait for the driver; a caller with one more waits.
-const MAX_ORDERS: usize = 256;
-/// How long a node may take to say whether it takes records: it may have to find out from its disk.
+/// Commands that wait for the driver; further callers wait until there is space.
+const MAX_COMMANDS: usize = 256;
+/// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Events that a slow listener may fall behind before it misses some.
+/// Events that are buffered for a slow receiver, which then misses the oldest ones.
 const MAX_EVENTS: usize = 1024;
 
-/// What a node is put together of, besides what its builder was told.
+/// The parts of a node that depend on the transport.
 pub(crate) struct Assembly<T: Transport> {
-    /// What the transport has proven itself to be.
+    /// The key pair of the transport.
     pub(crate) keypair: Keypair,
     pub(crate) transport: Arc<T>,
     pub(crate) files: Option<DataDirectory>,
-    /// What the transport finds out, as it does; `None` if it finds out nothing.
-    pub(crate) presence: Option<watch::Receiver<Presence<T::Address>>>,
-    /// What there is more over QUIC.
+    /// The reachability that the transport detects; `None` if it does not.
+    pub(crate) presence: Option<watch::Receiver<Reachability<T::Address>>>,
+    /// Only with QUIC.
     pub(crate) sockets: Option<Sockets>,
 }
 
@@ -75,16 +81,15 @@ impl Builder {
             full.check()?;
             config.table = config.table.full(full.contacts);
         }
-        let lifetime = config.lifetime;
-        let quorum = config.read_quorum.clamp(1, config.k);
-        let write_quorum = config.write_quorum.clamp(1, config.k);
+        let quorum = config.read_quorum();
+        let write_quorum = config.write_quorum();
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(|e| SpawnError::System(std::io::Error::other(e.to_string())))?;
 
         let scope = self.scope.unwrap_or(Scope::Any);
         let policy = Arc::new(Policy::new(rules, self.validator, self.deny.unwrap_or_default()));
         let judging = policy.clone();
-        // What is known of each record is read, which takes a second for a million of them.
+        // Opening reads an index entry of each record, which takes a second for a million of them.
         let opened = tokio::task::spawn_blocking(move || start(opening()?, judging)).await;
         let (storage, reader) = opened.map_err(|error| SpawnError::System(error.into()))??;
         let clock = Clock::new();
@@ -94,11 +99,11 @@ impl Builder {
             u64::from_be_bytes(seed),
             clock.now(),
         );
-        let (orders, waiting) = mpsc::channel(MAX_ORDERS);
+        let (orders, waiting) = mpsc::channel(MAX_COMMANDS);
         let (events, _) = broadcast::channel(MAX_EVENTS);
-        let (company, has_company) = watch::channel(Company::Nobody);
+        let (table_state, table_states) = watch::channel(TableState::Empty);
         let saved: VecDeque<_> = match &files {
-            Some(files) => snapshot::read(&files.path("contacts.json"), &network).into(),
+            Some(files) => saved_contacts::read(&files.path("contacts.json"), &network).into(),
             None => VecDeque::new(),
         };
         let remembered = Arc::new(Mutex::new(saved));
@@ -114,36 +119,32 @@ impl Builder {
             reader: reader.clone(),
             orders: waiting,
             events: events.clone(),
-            company,
+            table_state,
             remembered: remembered.clone(),
             keypair: keypair.clone(),
-            lifetime,
             repair_bytes: repair_bytes.clone(),
         };
         let driver = tokio::spawn(Driver::run(parts));
 
-        let asker = Asker::new(orders);
+        let engine = DriverHandle::new(orders);
         let hears = sockets.as_ref().is_some_and(|sockets| sockets.setting.hears());
-        let (told_role, has_role) = watch::channel(role);
-        let (quic, surroundings) = match sockets {
+        let (role_changes, has_role) = watch::channel(role);
+        let (quic, local_network) = match sockets {
             Some(sockets) => {
-                let host = Host {
-                    transport: transport.clone(),
-                    asker: asker.downgrade(),
-                    company: has_company.clone(),
-                };
-                let surroundings = Surroundings::start(sockets.setting, host, has_role.clone());
-                let applications = Applications::new(
-                    sockets.transport,
-                    #[cfg(feature = "mdns")]
-                    surroundings.neighbourhood(),
+                let local_network = LocalNetwork::start(
+                    sockets.setting,
+                    transport.clone(),
+                    engine.downgrade(),
+                    table_states.clone(),
+                    has_role.clone(),
                 );
-                (Some((sockets.silence, applications)), Some(surroundings))
+                let applications = Applications::new(sockets.transport, local_network.neighbour_addresses());
+                (Some((sockets.silence, applications)), Some(local_network))
             }
             None => (None, None),
         };
         let (state, join) = watch::channel(JoinState::Joining);
-        // Who serves anyway, or never will, has nothing to prove.
+        // Only a node that can become a server needs a proof.
         let proves = self.role == RoleChoice::Auto && role == Role::Client;
         let proof = presence.clone().filter(|_| proves).map(|presence| Proof {
             presence,
@@ -152,62 +153,70 @@ impl Builder {
         });
         let joiner = Joiner {
             transport: transport.clone(),
-            asker: asker.downgrade(),
+            engine: engine.downgrade(),
             peers: self.peers,
             hears,
-            moves: surroundings.as_ref().and_then(Surroundings::moves),
+            reachability: presence.clone(),
+            moves: local_network.as_ref().and_then(LocalNetwork::moves),
             remembered,
             state,
             proof,
         };
         if let TableMode::Full(full) = self.table {
-            let walker = Walker {
+            let walker = TableCrawler {
                 own: transport.local().id,
                 full,
-                asker: asker.downgrade(),
-                company: has_company.clone(),
+                engine: engine.downgrade(),
+                table_state: table_states.clone(),
                 join: join.clone(),
             };
             tokio::spawn(walker.run());
         }
-        tokio::spawn(joiner.run(has_company.clone()));
+        tokio::spawn(joiner.run(table_states.clone()));
         if let (RoleChoice::Auto, Some(presence)) = (self.role, &presence) {
-            let keeper = RoleKeeper {
+            let keeper = RoleUpdater {
                 presence: presence.clone(),
-                asker: asker.downgrade(),
-                role: told_role,
+                engine: engine.downgrade(),
+                role: role_changes,
             };
             tokio::spawn(keeper.run());
         }
-        let farewell = presence.filter(|_| self.card).map(|presence| {
-            let keeper = CardKeeper {
+        let record = presence.clone().filter(|_| self.peer_record).map(|presence| {
+            let keeper = PeerRecordPublisher {
                 keypair: keypair.clone(),
                 rules,
                 presence,
                 join: join.clone(),
-                asker: asker.downgrade(),
+                engine: engine.downgrade(),
                 enough: write_quorum,
                 pause: PAUSE,
             };
             keeper.start()
         });
+        let published = record.as_ref().map(|record| record.published());
+        let withdraw_record = record.map(|record| -> WithdrawRecord {
+            Box::new(move || {
+                let record = record.clone();
+                Box::pin(async move { record.withdraw().await })
+            })
+        });
 
-        let asker = asker.with_start(Start {
-            company: has_company,
+        let engine = engine.with_start(Start {
+            table_state: table_states,
             join: join.clone(),
         });
-        let running = ending(Ending {
+        let running = ending(Shutdown {
             driver,
             transport: transport.clone(),
             storage: storage.clone(),
             codec: Codec::new(rules, scope),
             network,
             files,
-            surroundings,
-            asker: &asker,
+            local_network,
+            engine: &engine,
         });
         Ok(Node::new(Inner {
-            asker,
+            engine,
             local: transport.local(),
             keypair,
             network,
@@ -216,7 +225,9 @@ impl Builder {
             write_quorum,
             k: usize::from(self.parameters.k),
             role: has_role,
-            farewell,
+            presence,
+            published,
+            withdraw_record,
             stores,
             policy,
             seen: Mutex::default(),
@@ -226,14 +237,14 @@ impl Builder {
             storage,
             reader,
             repair_bytes,
-            doors: doors(&transport, Codec::new(rules, scope), quic),
+            transport: transport_access(&transport, Codec::new(rules, scope), quic),
             running: Mutex::new(Some(running)),
         }))
     }
 }
 
 impl Builder {
-    /// What opens the store of a node. Blocks.
+    /// Returns a function that opens the store, and blocks.
     fn opening(
         &self,
         keypair: &Keypair,
@@ -266,7 +277,7 @@ impl Builder {
     }
 }
 
-/// Starts the store's thread, and removes what is denied. Blocks.
+/// Starts the store's thread, and removes records on the deny-list. Blocks.
 fn start(store: Store, policy: Arc<Policy>) -> Result<(Arc<Storage>, Reader), SpawnError> {
     let reader = store.reader();
     let storage = Storage::start(store, policy.clone()).map_err(SpawnError::System)?;
@@ -277,14 +288,14 @@ fn start(store: Store, policy: Arc<Policy>) -> Result<(Arc<Storage>, Reader), Sp
     Ok((Arc::new(storage), reader))
 }
 
-fn doors<T: Transport>(
+fn transport_access<T: Transport>(
     transport: &Arc<T>,
     codec: Codec,
     quic: Option<(Silence, Applications)>,
-) -> Doors<T::Address> {
+) -> TransportAccess<T::Address> {
     let (identifying, counting, offering) = (transport.clone(), transport.clone(), transport.clone());
     let (silence, applications) = quic.unzip();
-    Doors {
+    TransportAccess {
         identify: Box::new(move |peer| {
             let transport = identifying.clone();
             Box::pin(async move { identify(&*transport, &peer, transport.local().id).await })
@@ -299,7 +310,7 @@ fn doors<T: Transport>(
     }
 }
 
-/// A STORE without records: a node that takes records acknowledges all of none, and one that does not says why.
+/// Sends a STORE without records, which a node rejects if it accepts none.
 async fn offer_nothing<T: Transport>(
     transport: &T,
     codec: &Codec,

@@ -1,4 +1,4 @@
-//! Which addresses a node wants to hear of, if nobody says so.
+//! The default scope of a node.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use kad_net::wire::Scope;
 
 use crate::Peer;
 
-/// A node that listens or begins only in private or loopback networks wants to hear of such addresses.
+/// Private and loopback addresses are accepted if the node listens only there, or joins only through such nodes.
 pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer]) -> Scope {
     let local = |address: &SocketAddr| {
         !address.ip().is_unspecified() && kad_core::AddressGroups::of_ip(address.ip()).is_none()
@@ -19,7 +19,7 @@ pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer]) -> Scope {
     match (everywhere, peers.is_empty()) {
         (false, _) => Scope::Any,
         (true, false) if peers.iter().all(private) => Scope::Any,
-        // The first of a network: what listens everywhere without knowing anybody cannot tell yet, and should work.
+        // The first node of a network cannot know whether the network will be private.
         (true, true) => Scope::Any,
         (true, false) => Scope::Global,
     }

@@ -1,23 +1,23 @@
-//! What a node has more that runs over QUIC.
+//! The parts of a node that exist only with the QUIC transport.
 
 use std::sync::Arc;
 
 use kad_net::quic::QuicTransport;
 
-use crate::surroundings::{News, Setting};
+use crate::connectivity::local_network::{News, Setting};
 
-/// Makes a transport fall silent.
+/// Makes a transport drop all packets.
 pub(super) type Silence = Box<dyn Fn() + Send + Sync>;
 
-/// What a node has more that runs over QUIC.
+/// The parts of a node that exist only with the QUIC transport.
 pub(crate) struct Sockets {
     pub(super) transport: Arc<QuicTransport>,
     pub(super) silence: Silence,
     pub(super) setting: Setting,
 }
 
-/// Tells the transport what becomes known of the network around the machine.
-pub(super) fn teller(transport: Arc<QuicTransport>) -> Box<dyn Fn(News) + Send + Sync> {
+/// Passes changes of the local network to the transport.
+pub(super) fn notifier(transport: Arc<QuicTransport>) -> Box<dyn Fn(News) + Send + Sync> {
     Box::new(move |news| match news {
         News::Moved(addresses) => {
             transport.network_changed();

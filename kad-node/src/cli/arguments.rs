@@ -1,183 +1,280 @@
-//! What several commands take, and how it is read.
+//! Arguments that several commands share, and the order in which flags, environment and config file apply.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kad_core::Keypair;
-use kad_net::quic::NetworkSecret;
-use kad_node::{DEFAULT_LIFETIME, DEFAULT_NETWORK, Mdns, Peer, PutOptions, identity};
+use kad_core::{Contact, Keypair};
+use kad_net::WireAddress as _;
+use kad_net::quic::{NetworkSecret, QuicAddress};
+use kad_node::{Builder, DEFAULT_NETWORK, Mdns, Node, NodeError, Peer, PutOptions, identity};
+use serde::{Deserialize, Serialize};
 
 use super::config::ConfigFile;
-use super::parse::parse_span;
-use super::reply::{Failure, aside};
+use super::control::{self, Request};
+use super::parse::parse_duration;
+use super::reply::{Failure, aside, notice};
 
-/// Which network, and how to get into it.
-#[derive(Debug, Clone, Default, Args)]
+/// Contacts of a running node through which a command joins, besides that node.
+const MAX_CONTACTS: usize = 8;
+
+/// Selects a network.
+#[derive(Debug, Clone, Default, PartialEq, Args, Serialize, Deserialize)]
+#[command(next_help_heading = "Network")]
 pub(crate) struct NetworkArgs {
-    /// A node to begin with; give several in case one is down [default: KAD_BOOTSTRAP, then the config file]
-    #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
-    pub(crate) bootstrap: Vec<Peer>,
-    /// The name of the network [default: the config file's, then nautilus]
+    /// Name of the network [default: that of the config file, or nautilus]
     #[arg(long, value_name = "NAME", env = "KAD_NETWORK", hide_env_values = true)]
-    pub(crate) network: Option<String>,
-    /// The secret of a closed network, which only nodes with the same file can join; 'kad-node key new' makes one
-    /// [default: the config file's, then none]
+    network: Option<String>,
+    /// Secret of a closed network, which only nodes with the same file can join; make one with 'kad-node key new'
     #[arg(long, value_name = "FILE")]
-    pub(crate) network_secret_file: Option<PathBuf>,
-    /// A TOML file with defaults; flags and the environment count more
+    network_secret_file: Option<PathBuf>,
+    /// Config file (TOML); flags and environment variables override it
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Neither hear nodes in the own network over mDNS, nor be heard
-    #[arg(long)]
-    pub(crate) no_mdns: bool,
+    config: Option<PathBuf>,
 }
 
-/// Which network, and who to be in it.
+/// Selects a network, and the nodes through which to join it.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct ClientArgs {
+#[command(next_help_heading = "Network")]
+pub(crate) struct JoinArgs {
+    /// Bootstrap node; repeat the flag for more than one [default: KAD_BOOTSTRAP, or those of the config file]
+    #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
+    bootstrap: Vec<Peer>,
+    /// Disable mDNS discovery on the local network
+    #[arg(long)]
+    no_mdns: bool,
     #[command(flatten)]
     pub(crate) network: NetworkArgs,
-    /// Take part under the identity in this key file, which no other node may use meanwhile [default: a new one]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) key: Option<PathBuf>,
 }
 
-/// How paths to peers are looked for.
-#[derive(Debug, Clone, Copy, Default, Args)]
-pub(crate) struct PathArgs {
-    /// Where punching fails because one NAT gives each destination another port, try many ports at once, if the peer
-    /// does too: 256 sockets, or up to 1,750 small packets, and as many mappings in the router [default: the config
-    /// file's, then no]
-    #[arg(long)]
-    birthday_punching: bool,
+/// Selects a network for a client.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Network")]
+pub(crate) struct ClientArgs {
+    #[command(flatten)]
+    join: JoinArgs,
+    /// Join through the node that runs with this data directory [default: KAD_DATA, or the only node that this user
+    /// runs here, unless bootstrap nodes are given]
+    #[arg(long, value_name = "DIR", conflicts_with = "bootstrap")]
+    data: Option<PathBuf>,
 }
 
-impl PathArgs {
-    /// Whether many ports are tried.
-    pub(crate) fn birthday_punching(self, file: &ConfigFile) -> bool {
-        self.birthday_punching || file.birthday_punching()
+/// Selects a network, and the identity of a client that exchanges data with peers.
+#[derive(Debug, Clone, Default, Args)]
+#[command(next_help_heading = "Network")]
+pub(crate) struct PeerArgs {
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+    /// Key file to use as this node's identity; no other running node may use it [default: a new key]
+    #[arg(long, alias = "key", value_name = "FILE")]
+    pub(crate) identity: Option<PathBuf>,
+}
+
+/// Selects the key that signs a record.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct SignerArgs {
+    /// Key file of the owner, which signs the record; make one with 'kad-node key new'
+    #[arg(long, alias = "key", value_name = "FILE")]
+    sign_with: Option<PathBuf>,
+}
+
+impl SignerArgs {
+    pub(crate) fn keypair(&self) -> Result<Keypair, Failure> {
+        let missing = "the record must be signed; give a key file with --sign-with FILE (make one with 'kad-node key new')";
+        read_key(self.sign_with.as_ref().ok_or_else(|| Failure::usage(missing))?)
+    }
+}
+
+/// How to join the network of a running node: the options with which it was started, and peers to begin with.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    network: NetworkArgs,
+    bootstrap: Vec<String>,
+}
+
+impl Membership {
+    /// The same with peers to begin with.
+    pub(crate) async fn through(&self, node: &Node) -> Result<Self, NodeError> {
+        // A node in client mode answers no requests. The addresses of the contacts also show the command whether the
+        // network is private.
+        let own = Some(node.local().clone()).filter(|_| !node.is_read_only());
+        let contacts = node.contacts().await?.into_iter().take(MAX_CONTACTS);
+        let peers = own.into_iter().chain(contacts.map(|(_, contact)| contact));
+        let peer = |contact: Contact<QuicAddress>| format!("{}@{}", contact.id, contact.address.sockets()[0]);
+        Ok(Self {
+            network: self.network.clone(),
+            bootstrap: peers.map(peer).collect(),
+        })
+    }
+}
+
+impl ClientArgs {
+    /// How to join: through the given bootstrap nodes, or else through a running node, or else through neighbours.
+    pub(crate) async fn join(&self) -> Result<JoinArgs, Failure> {
+        let JoinArgs { no_mdns, network, .. } = &self.join;
+        let given = self.data.clone();
+        if given.is_none() && !self.join.bootstrap(&network.config()?)?.is_empty() {
+            return Ok(self.join.clone());
+        }
+        let data = match (control::named(given.as_ref()), &control::running()[..]) {
+            (Some(data), _) => data,
+            (None, [data]) if *network == NetworkArgs::default() => data.clone(),
+            _ => return Ok(self.join.clone()),
+        };
+        let Membership {
+            network: joined,
+            bootstrap,
+        } = control::read(control::ask_running(&data, &Request::Join).await?)?;
+        if network.network.is_some() && network.network != joined.network {
+            return Err(Failure::usage(format!(
+                "the node that runs with {} belongs to the network {}; leave out --network, or give --bootstrap",
+                data.display(),
+                joined.network.unwrap_or_default()
+            )));
+        }
+        notice(&format!(
+            "joining through the node that runs with {}",
+            data.display()
+        ));
+        Ok(JoinArgs {
+            bootstrap: parse_peers(&bootstrap.join(",")).map_err(Failure::usage)?,
+            no_mdns: *no_mdns,
+            network: joined,
+        })
+    }
+
+    /// The config file, or the defaults.
+    pub(crate) fn config(&self) -> Result<ConfigFile, Failure> {
+        self.join.network.config()
     }
 }
 
 impl NetworkArgs {
-    /// The config file, or an empty one.
+    /// The config file, or the defaults.
     pub(crate) fn config(&self) -> Result<ConfigFile, Failure> {
-        self.config
-            .as_deref()
-            .map_or_else(|| Ok(ConfigFile::default()), ConfigFile::read)
+        let path = self.config.as_deref();
+        path.map_or_else(|| Ok(ConfigFile::default()), ConfigFile::read)
     }
 
-    /// Flags before environment before file.
+    /// What a command on this machine needs to join the same network.
+    pub(crate) fn membership(&self, file: &ConfigFile) -> Membership {
+        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+        let secret = self
+            .network_secret_file
+            .as_ref()
+            .or(file.network_secret_file.as_ref());
+        Membership {
+            network: Self {
+                network: Some(self.name(file)),
+                network_secret_file: secret.map(absolute),
+                config: self.config.as_ref().map(absolute),
+            },
+            bootstrap: Vec::new(),
+        }
+    }
+
+    pub(crate) fn name(&self, file: &ConfigFile) -> String {
+        let named = self.network.clone().or_else(|| file.network.clone());
+        named.unwrap_or_else(|| DEFAULT_NETWORK.to_owned())
+    }
+
+    /// A node of this network, with the limits of the config file.
+    pub(crate) fn builder(&self, file: &ConfigFile) -> Result<Builder, Failure> {
+        let builder = Node::builder()
+            .network(self.name(file))
+            .parameters(file.parameters)
+            .config(file.core())
+            .quic_limits(file.quic())
+            .limits(file.limits());
+        let secret = self
+            .network_secret_file
+            .as_ref()
+            .or(file.network_secret_file.as_ref());
+        let Some(path) = secret else {
+            return Ok(builder);
+        };
+        let keypair = read_secret(path).map_err(|error| {
+            Failure::usage(format!(
+                "{error}; give the file that all nodes of the network have with --network-secret-file, or make the first one \
+                 with 'kad-node key new --out FILE'"
+            ))
+        })?;
+        Ok(builder.network_secret(NetworkSecret::new(keypair.secret())))
+    }
+}
+
+impl JoinArgs {
     pub(crate) fn bootstrap(&self, file: &ConfigFile) -> Result<Vec<Peer>, Failure> {
         if !self.bootstrap.is_empty() {
             return Ok(self.bootstrap.clone());
         }
         let named = std::env::var("KAD_BOOTSTRAP").unwrap_or_default();
         let named = parse_peers(&named).map_err(|e| Failure::usage(format!("KAD_BOOTSTRAP: {e}")))?;
-        Ok(if named.is_empty() { file.bootstrap() } else { named })
+        Ok(if named.is_empty() {
+            file.bootstrap.clone()
+        } else {
+            named
+        })
     }
 
-    /// `wanted`, unless the flag or the file says no.
+    /// `wanted`, unless the flag or the config file disables mDNS.
     pub(crate) fn mdns(&self, file: &ConfigFile, wanted: Mdns) -> Mdns {
-        match self.no_mdns || file.mdns == Some(false) {
+        match self.no_mdns || !file.mdns {
             true => Mdns::Off,
             false => wanted,
         }
     }
 
-    /// The secret of the network, if it has one.
-    pub(crate) fn secret(&self, file: &ConfigFile) -> Result<Option<NetworkSecret>, Failure> {
-        let path = self
-            .network_secret_file
-            .as_ref()
-            .or(file.network_secret_file.as_ref());
-        path.map(|path| match read_secret(path) {
-            Ok(keypair) => Ok(NetworkSecret::new(keypair.secret())),
-            Err(error) => Err(Failure::usage(format!(
-                "{error}; give the file that all nodes of the network have with --network-secret-file, or make the first one \
-                 with 'kad-node key new --out FILE'"
-            ))),
-        })
-        .transpose()
-    }
-
-    /// Flag before file before default.
-    pub(crate) fn name(&self, file: &ConfigFile) -> String {
-        let named = self.network.clone().or_else(|| file.network.clone());
-        named.unwrap_or_else(|| DEFAULT_NETWORK.to_owned())
+    /// A node that joins this network.
+    pub(crate) fn builder(&self, file: &ConfigFile) -> Result<Builder, Failure> {
+        let peers = self.bootstrap(file)?.into_iter();
+        Ok(peers.fold(self.network.builder(file)?, Builder::bootstrap))
     }
 }
 
-/// How long, and how many.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct StoreArgs {
-    /// How long it lives, such as 90s, 10m, 24h or 7d
-    #[arg(long, value_name = "SPAN", value_parser = parse_span, default_value = "24h")]
-    pub(crate) ttl: Duration,
-    /// How many nodes must acknowledge
+    /// Lifetime, such as 90s, 10m, 24h or 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
+    ttl: Duration,
+    /// Number of nodes that must acknowledge
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=32))]
-    pub(crate) quorum: u16,
-}
-
-impl Default for StoreArgs {
-    fn default() -> Self {
-        Self {
-            ttl: DEFAULT_LIFETIME,
-            quorum: 1,
-        }
-    }
+    quorum: u16,
 }
 
 impl StoreArgs {
     pub(crate) fn options(&self) -> PutOptions {
-        // The command ends with its answer, and the node with the command.
-        PutOptions::default()
-            .settle(true)
-            .ttl(self.ttl)
-            .quorum(usize::from(self.quorum))
+        // The node stops with the command, so nothing can be left to do in the background.
+        let options = PutOptions::default().settle(true);
+        options.ttl(self.ttl).quorum(usize::from(self.quorum))
     }
 }
 
 fn parse_peers(text: &str) -> Result<Vec<Peer>, String> {
-    text.split(',')
-        .map(str::trim)
-        .filter(|peer| !peer.is_empty())
-        .map(str::parse)
-        .collect()
+    let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
+    peers.map(str::parse).collect()
 }
 
-/// The key that signs. Without one a command that must sign says how to get one.
-pub(crate) fn signing_key(file: Option<&PathBuf>) -> Result<Keypair, Failure> {
-    let Some(path) = file else {
-        return Err(Failure::usage(
-            "this must be signed; give a key file with --key FILE (make one with 'kad-node key new')",
-        ));
-    };
-    read_key(path)
-}
-
-/// The key of a client command: that of the file, or a new one. Only servers must have solved the puzzle of the network.
-pub(crate) fn own_key(file: Option<&std::path::Path>) -> Result<Keypair, Failure> {
+/// The identity of a client: the given key, or a new one. Only servers need to solve the puzzle of the network.
+pub(crate) fn own_key(file: Option<&Path>) -> Result<Keypair, Failure> {
     match file {
         Some(path) => read_key(path),
         None => identity::generate(0).map_err(|error| Failure::usage(error.to_string())),
     }
 }
 
-/// Reads a key file.
-pub(crate) fn read_key(path: &std::path::Path) -> Result<Keypair, Failure> {
+pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
     read_secret(path).map_err(|error| {
         Failure::usage(format!(
-            "{error}; make one with 'kad-node key new' and give its name with --key"
+            "{error}; make a key file with 'kad-node key new --out FILE'"
         ))
     })
 }
 
-/// Reads a key file, and warns if others can read it.
-fn read_secret(path: &std::path::Path) -> Result<Keypair, identity::KeyFileError> {
+/// Reads a key file, and warns if other users can read it.
+fn read_secret(path: &Path) -> Result<Keypair, identity::KeyFileError> {
     let keypair = identity::read(path)?;
-    // Most commands have no log.
+    // `identity::read` logs the warning, but most commands have no log.
     if !tracing::enabled!(tracing::Level::WARN)
         && let Some(warning) = identity::exposure(path)
     {
@@ -191,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_peers_may_be_empty() {
+    fn a_list_of_peers_may_be_empty() {
         assert_eq!(parse_peers(" , "), Ok(Vec::new()));
         assert_eq!(parse_peers("a:1, b:2,").unwrap().len(), 2);
         assert!(parse_peers("a:1,b").is_err());

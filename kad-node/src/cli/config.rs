@@ -1,6 +1,6 @@
-//! The config file: TOML, every field optional, unknown ones refused.
+//! The config file: TOML with optional keys. Flags and environment variables override it.
 //!
-//! It gives defaults and nothing else: flags and the environment count more. `docs/kad-node.toml` shows every field.
+//! `docs/kad-node.toml` shows every key with its default.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -8,131 +8,195 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::ValueEnum;
 use kad_core::table::MAX_FULL_CONTACTS;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
 use kad_net::quic::QuicLimits;
 use kad_node::{FullTable, Peer, RoleChoice, TableMode};
 use kad_store::Limits;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 
 use super::forward::spec::{Admitted, Target};
-use super::parse::parse_span;
+use super::parse::parse_duration;
 use super::reply::Failure;
 
-/// A file larger than this is no config file: the example with all its comments has some 5 KB.
+/// The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// What the file says.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ConfigFile {
     pub(crate) listen: Vec<SocketAddr>,
-    bootstrap: Vec<Parsed<Peer>>,
+    #[serde(deserialize_with = "parsed_list")]
+    pub(crate) bootstrap: Vec<Peer>,
     pub(crate) data: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: Option<String>,
     pub(crate) network_secret_file: Option<PathBuf>,
-    role: Option<Parsed<ChosenRole>>,
-    read_only: Option<bool>,
-    card: Option<bool>,
-    stores: Option<bool>,
+    pub(crate) role: Role,
+    pub(crate) peer_record: bool,
+    pub(crate) stores: bool,
+    pub(crate) relay: bool,
+    pub(crate) port_mapping: bool,
+    pub(crate) mdns: bool,
     pub(crate) deny: Option<PathBuf>,
-    pub(crate) log: Option<String>,
-    table: Option<Parsed<TableMode>>,
-    pub(crate) mdns: Option<bool>,
-    port_mapping: Option<bool>,
-    relay: Option<bool>,
-    birthday_punching: Option<bool>,
-    allow_forward: Vec<Parsed<Target>>,
-    from: Vec<Parsed<Admitted>>,
-    parameters: ParametersTable,
+    pub(crate) log: String,
+    pub(crate) metrics: Option<SocketAddr>,
+    pub(crate) table: Table,
+    #[serde(deserialize_with = "parsed_list")]
+    pub(crate) allow_forward: Vec<Target>,
+    #[serde(deserialize_with = "parsed_list")]
+    pub(crate) from: Vec<Admitted>,
+    #[serde(with = "ParametersTable")]
+    pub(crate) parameters: Parameters,
     limits: LimitsTable,
     intervals: IntervalsTable,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct ParametersTable {
-    k: Option<u16>,
-    puzzle_bits: Option<u8>,
-    max_lifetime: Option<Parsed<Span>>,
-    max_value: Option<u32>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct LimitsTable {
-    records: Option<u64>,
-    bytes: Option<u64>,
-    records_per_source: Option<u64>,
-    bytes_per_source: Option<u64>,
-    own_records: Option<u64>,
-    own_bytes: Option<u64>,
-    providers_per_key: Option<u32>,
-    connections: Option<usize>,
-    queries: Option<usize>,
-    cache_bytes: Option<usize>,
-    table_contacts: Option<usize>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-struct IntervalsTable {
-    refresh: Option<Parsed<Span>>,
-    look_after: Option<Parsed<Span>>,
-    repair: Option<Parsed<Span>>,
-    first_repair: Option<Parsed<Span>>,
-    hand_over: Option<Parsed<Span>>,
-    republish: Option<Parsed<Span>>,
-    expire: Option<Parsed<Span>>,
-    walk: Option<Parsed<Span>>,
-}
-
-/// Service managers wait for longer than this before they kill.
-const HAND_OVER: Duration = Duration::from_secs(5);
-
-/// A span as people write it.
-#[derive(Debug, Clone, Copy)]
-struct Span(Duration);
-
-impl FromStr for Span {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        parse_span(text).map(Self)
-    }
-}
-
-/// Who decides whether the node serves.
-#[derive(Debug, Clone, Copy)]
-struct ChosenRole(RoleChoice);
-
-impl FromStr for ChosenRole {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text {
-            "auto" => Ok(Self(RoleChoice::Auto)),
-            "server" => Ok(Self(RoleChoice::Server)),
-            "client" => Ok(Self(RoleChoice::Client)),
-            _ => Err(format!(
-                "{text:?} is no role; it is \"auto\", \"server\" or \"client\""
-            )),
+impl Default for ConfigFile {
+    fn default() -> Self {
+        Self {
+            listen: Vec::new(),
+            bootstrap: Vec::new(),
+            data: None,
+            key: None,
+            network: None,
+            network_secret_file: None,
+            role: Role::Auto,
+            peer_record: true,
+            stores: true,
+            relay: true,
+            port_mapping: true,
+            mdns: true,
+            deny: None,
+            log: "info".to_owned(),
+            metrics: None,
+            table: Table::Kademlia,
+            allow_forward: Vec::new(),
+            from: Vec::new(),
+            parameters: Parameters::default(),
+            limits: LimitsTable::default(),
+            intervals: IntervalsTable::default(),
         }
     }
 }
 
-/// Something that is read from a string, so that what is wrong with it is told with its line.
-#[derive(Debug, Clone, Deserialize)]
-#[serde(try_from = "String", bound = "T: FromStr<Err = String>")]
-struct Parsed<T>(T);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Role {
+    /// Server mode while other nodes can reach this one
+    Auto,
+    /// Answer requests and store records, reachable or not
+    Server,
+    /// Only send requests; other nodes do not route through this one
+    Client,
+}
 
-impl<T: FromStr<Err = String>> TryFrom<String> for Parsed<T> {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse().map(Self)
+impl From<Role> for RoleChoice {
+    fn from(role: Role) -> Self {
+        match role {
+            Role::Auto => Self::Auto,
+            Role::Server => Self::Server,
+            Role::Client => Self::Client,
+        }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Table {
+    /// Up to k contacts in each bucket
+    Kademlia,
+    /// All nodes, found by regular crawls
+    Full,
+}
+
+/// The fields of [`Parameters`], which all nodes of a network share.
+#[derive(Deserialize)]
+#[serde(remote = "Parameters", deny_unknown_fields, default = "Parameters::default")]
+struct ParametersTable {
+    k: u16,
+    puzzle_bits: u8,
+    #[serde(deserialize_with = "duration")]
+    max_lifetime: Duration,
+    max_value: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct LimitsTable {
+    records: u64,
+    bytes: u64,
+    /// Default: half of `records`, and of `bytes`.
+    records_per_source: Option<u64>,
+    bytes_per_source: Option<u64>,
+    own_records: u64,
+    own_bytes: u64,
+    providers_per_key: u32,
+    connections: usize,
+    queries: usize,
+    table_contacts: usize,
+}
+
+impl Default for LimitsTable {
+    fn default() -> Self {
+        let (store, core) = (Limits::default(), Config::default());
+        Self {
+            records: store.max_records,
+            bytes: store.max_bytes,
+            records_per_source: None,
+            bytes_per_source: None,
+            own_records: store.max_own_records,
+            own_bytes: store.max_own_bytes,
+            providers_per_key: store.max_providers_per_key,
+            connections: QuicLimits::default().connections,
+            queries: core.max_queries,
+            table_contacts: FullTable::default().contacts,
+        }
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct IntervalsTable {
+    #[serde(deserialize_with = "duration")]
+    refresh: Duration,
+    #[serde(deserialize_with = "duration")]
+    repair: Duration,
+    #[serde(deserialize_with = "duration")]
+    hand_over: Duration,
+    #[serde(deserialize_with = "duration")]
+    republish: Duration,
+    #[serde(deserialize_with = "duration")]
+    crawl: Duration,
+}
+
+impl Default for IntervalsTable {
+    fn default() -> Self {
+        let core = Config::default();
+        Self {
+            refresh: core.refresh,
+            repair: core.repair,
+            // Service managers wait longer than this before they kill a process.
+            hand_over: Duration::from_secs(5),
+            republish: core.republish,
+            crawl: FullTable::default().walk,
+        }
+    }
+}
+
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    parse_duration(&String::deserialize(deserializer)?).map_err(de::Error::custom)
+}
+
+fn parsed_list<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
+where
+    D: Deserializer<'de>,
+    T: FromStr<Err = String>,
+{
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    let items = texts.iter().map(|text| text.parse());
+    items.collect::<Result<_, _>>().map_err(de::Error::custom)
 }
 
 impl ConfigFile {
@@ -149,191 +213,101 @@ impl ConfigFile {
             return Err(unreadable(format!("it has {size} bytes, more than {MAX_BYTES}")));
         }
         let text = fs::read_to_string(path).map_err(|e| unreadable(e.to_string()))?;
-        let file: Self = toml::from_str(&text).map_err(|e| unreadable(told(&text, &e)))?;
+        let file: Self = toml::from_str(&text).map_err(|e| unreadable(located(&text, &e)))?;
         file.check().map_err(|e| unreadable(e.to_owned()))?;
         Ok(file)
     }
 
     fn check(&self) -> Result<(), &'static str> {
-        let serves = self
-            .role
-            .as_ref()
-            .is_some_and(|role| role.0.0 != RoleChoice::Client);
-        if self.read_only == Some(true) && serves {
-            return Err("read_only = true is role = \"client\"; give only one of them");
-        }
-        let parameters = self.parameters();
-        if parameters.k == 0 || usize::from(parameters.k) > MAX_CLOSER {
+        let (parameters, limits) = (&self.parameters, &self.limits);
+        if !(1..=MAX_CLOSER).contains(&usize::from(parameters.k)) {
             return Err("parameters.k must be 1 to 32");
         }
-        if parameters.max_value == 0 || parameters.max_value as usize > MAX_VALUE {
+        if !(1..=MAX_VALUE).contains(&(parameters.max_value as usize)) {
             return Err("parameters.max_value must be 1 to 65536");
         }
-        let limits = &self.limits;
-        let none = [
-            limits.records == Some(0),
-            limits.bytes == Some(0),
-            limits.records_per_source == Some(0),
-            limits.bytes_per_source == Some(0),
-            limits.own_records == Some(0),
-            limits.own_bytes == Some(0),
-            limits.providers_per_key == Some(0),
-            limits.connections == Some(0),
-            limits.queries == Some(0),
-        ];
-        let places = limits.table_contacts.unwrap_or(1);
-        if !(1..=MAX_FULL_CONTACTS).contains(&places) {
+        if !(1..=MAX_FULL_CONTACTS).contains(&limits.table_contacts) {
             return Err("limits.table_contacts must be 1 to 49152");
         }
-        match none.contains(&true) {
-            true => Err(
-                "every field of limits must be at least 1; a node that stores nothing for others has stores = false",
-            ),
+        let positive = [
+            limits.records,
+            limits.bytes,
+            limits.records_per_source.unwrap_or(1),
+            limits.bytes_per_source.unwrap_or(1),
+            limits.own_records,
+            limits.own_bytes,
+            limits.providers_per_key.into(),
+            limits.connections as u64,
+            limits.queries as u64,
+        ];
+        match positive.contains(&0) {
+            true => {
+                Err("limits must be at least 1; a node with stores = false stores nothing for other nodes")
+            }
             false => Ok(()),
         }
     }
 
-    /// Who decides whether the node serves.
-    pub(crate) fn role(&self) -> RoleChoice {
-        match (&self.role, self.read_only) {
-            (Some(role), _) => role.0.0,
-            (None, Some(true)) => RoleChoice::Client,
-            (None, _) => RoleChoice::Auto,
+    pub(crate) fn table(&self, table: Table) -> TableMode {
+        let full = FullTable::default()
+            .contacts(self.limits.table_contacts)
+            .walk(self.intervals.crawl);
+        match table {
+            Table::Kademlia => TableMode::Kademlia,
+            Table::Full => TableMode::Full(full),
         }
     }
 
-    /// Whether the node leaves its card with others.
-    pub(crate) fn card(&self) -> bool {
-        self.card.unwrap_or(true)
-    }
-
-    /// Whom the node wants to know.
-    pub(crate) fn table(&self) -> TableMode {
-        match self.table.as_ref().map_or(TableMode::Kademlia, |table| table.0) {
-            TableMode::Full(_) => TableMode::Full(self.full_table()),
-            other => other,
-        }
-    }
-
-    /// How a full table is kept, whether or not the file asks for one.
-    pub(crate) fn full_table(&self) -> FullTable {
-        let default = FullTable::default();
-        default
-            .contacts(self.limits.table_contacts.unwrap_or(default.contacts))
-            .walk(span(&self.intervals.walk, default.walk))
-    }
-
-    /// Whether the node relays for others while it serves.
-    pub(crate) fn relay(&self) -> bool {
-        self.relay.unwrap_or(true)
-    }
-
-    /// Whether many ports are tried where punching fails.
-    pub(crate) fn birthday_punching(&self) -> bool {
-        self.birthday_punching.unwrap_or(false)
-    }
-
-    /// What peers may forward TCP connections to.
-    pub(crate) fn allow_forward(&self) -> Vec<Target> {
-        self.allow_forward.iter().map(|target| target.0.clone()).collect()
-    }
-
-    /// Peers that may connect and forward.
-    pub(crate) fn from(&self) -> Vec<Admitted> {
-        self.from.iter().map(|admitted| admitted.0).collect()
-    }
-
-    /// Whether to ask the router for a port.
-    pub(crate) fn port_mapping(&self) -> bool {
-        self.port_mapping.unwrap_or(true)
-    }
-
-    pub(crate) fn bootstrap(&self) -> Vec<Peer> {
-        self.bootstrap.iter().map(|peer| peer.0.clone()).collect()
-    }
-
-    /// What the members of the network agree on.
-    pub(crate) fn parameters(&self) -> Parameters {
-        let (default, table) = (Parameters::default(), &self.parameters);
-        Parameters {
-            k: table.k.unwrap_or(default.k),
-            puzzle_bits: table.puzzle_bits.unwrap_or(default.puzzle_bits),
-            max_lifetime: span(&table.max_lifetime, default.max_lifetime),
-            max_value: table.max_value.unwrap_or(default.max_value),
-        }
-    }
-
-    /// How much the store may hold.
     pub(crate) fn limits(&self) -> Limits {
-        let default = Limits::default();
-        let max_records = self.limits.records.unwrap_or(default.max_records);
-        let max_bytes = self.limits.bytes.unwrap_or(default.max_bytes);
+        let limits = &self.limits;
+        let half = |of: u64| of.div_ceil(2);
         Limits {
-            max_records,
-            max_bytes,
-            max_records_per_source: self
-                .limits
-                .records_per_source
-                .unwrap_or_else(|| max_records.div_ceil(2)),
-            max_bytes_per_source: self
-                .limits
-                .bytes_per_source
-                .unwrap_or_else(|| max_bytes.div_ceil(2)),
-            max_providers_per_key: self
-                .limits
-                .providers_per_key
-                .unwrap_or(default.max_providers_per_key),
-            max_own_records: self.limits.own_records.unwrap_or(default.max_own_records),
-            max_own_bytes: self.limits.own_bytes.unwrap_or(default.max_own_bytes),
-            // The builder knows the id.
+            max_records: limits.records,
+            max_bytes: limits.bytes,
+            max_records_per_source: limits.records_per_source.unwrap_or_else(|| half(limits.records)),
+            max_bytes_per_source: limits.bytes_per_source.unwrap_or_else(|| half(limits.bytes)),
+            max_providers_per_key: limits.providers_per_key,
+            max_own_records: limits.own_records,
+            max_own_bytes: limits.own_bytes,
+            // The builder sets it to the node's id.
             around: None,
         }
     }
 
-    /// The bounds of the transport.
     pub(crate) fn quic(&self) -> QuicLimits {
-        let default = QuicLimits::default();
         QuicLimits {
-            connections: self.limits.connections.unwrap_or(default.connections),
-            ..default
+            connections: self.limits.connections,
+            ..QuicLimits::default()
         }
     }
 
-    /// How long a node that is told to stop may give its records to others.
+    /// How long a node that stops may take to send its records to the nodes that become responsible for them.
     pub(crate) fn hand_over(&self) -> Duration {
-        span(&self.intervals.hand_over, HAND_OVER)
+        self.intervals.hand_over
     }
 
-    /// The knobs of the core.
     pub(crate) fn core(&self) -> Config {
-        let mut core = Config::for_network(&self.parameters());
-        core.refresh = span(&self.intervals.refresh, core.refresh);
-        core.look_after = span(&self.intervals.look_after, core.look_after);
-        core.repair = span(&self.intervals.repair, core.repair);
-        core.first_repair = span(&self.intervals.first_repair, core.first_repair);
-        core.republish = span(&self.intervals.republish, core.republish);
-        core.expire = span(&self.intervals.expire, core.expire);
-        core.cache_bytes = self.limits.cache_bytes.unwrap_or(core.cache_bytes);
-        core.stores = self.stores.unwrap_or(core.stores);
-        core.max_queries = self.limits.queries.unwrap_or(core.max_queries);
+        let (limits, intervals) = (&self.limits, &self.intervals);
+        let mut core = Config::for_network(&self.parameters);
+        core.refresh = intervals.refresh;
+        core.repair = intervals.repair;
+        core.republish = intervals.republish;
+        core.max_queries = limits.queries;
+        core.stores = self.stores;
         core
     }
 }
 
-fn span(given: &Option<Parsed<Span>>, default: Duration) -> Duration {
-    given.as_ref().map_or(default, |span| span.0.0)
-}
-
-/// What is wrong, and in which line: one line where the parser would draw.
-fn told(text: &str, error: &toml::de::Error) -> String {
-    let words: Vec<&str> = error.message().split_whitespace().collect();
+/// The error of the parser in one line, with the number of the line where it is.
+fn located(text: &str, error: &toml::de::Error) -> String {
+    let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
     match error.span() {
         Some(span) => {
             let before = text.get(..span.start).unwrap_or(text);
             let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;
-            format!("line {line}: {}", words.join(" "))
+            format!("line {line}: {message}")
         }
-        None => words.join(" "),
+        None => message,
     }
 }
 
@@ -343,81 +317,117 @@ mod tests {
 
     const EXAMPLE: &str = include_str!("../../../docs/kad-node.toml");
 
-    #[test]
-    fn the_example_is_a_config_file_that_changes_nothing() {
-        let file: ConfigFile = toml::from_str(EXAMPLE).unwrap();
-        assert_eq!(file.parameters(), Parameters::default());
-        assert!(file.listen.is_empty() && file.bootstrap.is_empty() && file.data.is_none());
-    }
-
-    #[test]
-    fn the_example_shows_every_field_with_its_default() {
-        let all: Vec<&str> = EXAMPLE
+    /// The example with all keys in effect.
+    fn all() -> String {
+        let active = |line: &&str| !line.starts_with("# ") && *line != "#";
+        let lines: Vec<&str> = EXAMPLE
             .lines()
-            .filter_map(|line| match line.strip_prefix('#') {
-                Some(rest) if rest.starts_with(|c: char| c.is_ascii_lowercase()) => Some(rest),
-                Some(_) => None,
-                None => Some(line),
-            })
+            .filter(active)
+            .map(|line| line.trim_start_matches('#'))
             .collect();
-        let file: ConfigFile = toml::from_str(&all.join("\n")).unwrap();
-        file.check().unwrap();
-        assert_eq!(file.parameters(), Parameters::default());
-        assert_eq!(format!("{:?}", file.limits()), format!("{:?}", Limits::default()));
-        assert_eq!(
-            format!("{:?}", file.quic()),
-            format!("{:?}", QuicLimits::default())
-        );
-        assert_eq!(format!("{:?}", file.core()), format!("{:?}", Config::default()));
-        assert!(file.port_mapping() && ConfigFile::default().port_mapping());
-        assert!(file.relay() && ConfigFile::default().relay());
-        assert!(!file.birthday_punching() && !ConfigFile::default().birthday_punching());
-        assert_eq!(file.mdns, Some(true));
-        assert_eq!(
-            (file.table(), file.full_table()),
-            (TableMode::Kademlia, FullTable::default())
-        );
-        // The one None that may be there is the id of the peer, which is part of no field's name.
-        let named = format!("{file:?}").replace("id: None", "");
-        assert!(
-            !named.contains("None"),
-            "a field is missing in the example: {named}"
-        );
-        assert!(!file.listen.is_empty() && !file.bootstrap.is_empty());
+        lines.join("\n")
     }
 
     #[test]
-    fn mistakes_are_told_with_their_line() {
-        let error = |text: &str| told(text, &toml::from_str::<ConfigFile>(text).unwrap_err());
-        let unknown = error("read_only = true\nports = [1]\n");
+    fn the_example_as_it_stands_changes_nothing() {
+        let file: ConfigFile = toml::from_str(EXAMPLE).unwrap();
+        assert_eq!(format!("{file:?}"), format!("{:?}", ConfigFile::default()));
+    }
+
+    #[test]
+    fn the_example_shows_the_default_of_every_key() {
+        let file: ConfigFile = toml::from_str(&all()).unwrap();
+        file.check().unwrap();
+        let default = ConfigFile::default();
+        assert_eq!(format!("{:?}", file.limits()), format!("{:?}", Limits::default()));
+        assert_eq!(format!("{:?}", file.core()), format!("{:?}", Config::default()));
+        for (shown, default) in [
+            (
+                format!("{:?}", file.parameters),
+                format!("{:?}", default.parameters),
+            ),
+            (
+                format!("{:?}", file.intervals),
+                format!("{:?}", default.intervals),
+            ),
+            (
+                format!("{:?}", file.table(file.table)),
+                format!("{:?}", default.table(default.table)),
+            ),
+            (
+                format!(
+                    "{:?}",
+                    (file.role, file.peer_record, file.stores, file.relay, &file.log)
+                ),
+                format!(
+                    "{:?}",
+                    (
+                        default.role,
+                        default.peer_record,
+                        default.stores,
+                        default.relay,
+                        &default.log
+                    )
+                ),
+            ),
+            (
+                format!("{:?}", (file.port_mapping, file.mdns, file.quic())),
+                format!("{:?}", (default.port_mapping, default.mdns, default.quic())),
+            ),
+        ] {
+            assert_eq!(shown, default);
+        }
+    }
+
+    #[test]
+    fn the_example_has_every_key() {
+        let shown: toml::Table = toml::from_str(&all()).unwrap();
+        for table in ["", "parameters", "limits", "intervals"] {
+            let unknown = match table {
+                "" => "unknown = 1".to_owned(),
+                table => format!("[{table}]\nunknown = 1"),
+            };
+            // The error lists the known keys.
+            let error = toml::from_str::<ConfigFile>(&unknown).unwrap_err().to_string();
+            let (_, known) = error.split_once("expected one of ").unwrap();
+            let shown = if table.is_empty() {
+                &shown
+            } else {
+                shown[table].as_table().unwrap()
+            };
+            for key in known.split('`').skip(1).step_by(2) {
+                assert!(shown.contains_key(key), "the example lacks {key}");
+            }
+        }
+    }
+
+    #[test]
+    fn errors_name_the_line() {
+        let error = |text: &str| located(text, &toml::from_str::<ConfigFile>(text).unwrap_err());
+        let unknown = error("relay = true\nports = [1]\n");
         assert!(
             unknown.starts_with("line 2: ") && unknown.contains("listen"),
             "{unknown}"
         );
-        let span = error("[intervals]\nrefresh = \"soon\"\n");
-        assert!(span.starts_with("line 2: ") && span.contains("24h"), "{span}");
+        let duration = error("[intervals]\nrefresh = \"soon\"\n");
+        assert!(
+            duration.starts_with("line 2: ") && duration.contains("24h"),
+            "{duration}"
+        );
         assert!(error("bootstrap = [\"host\"]").contains("port is missing"));
+        assert!(error("table = \"one-hop\"").contains("`kademlia` or `full`"));
     }
 
     #[test]
-    fn a_full_table_has_the_room_and_the_time_that_the_file_gives() {
-        let text = "table = \"full\"\n[limits]\ntable_contacts = 500\n[intervals]\nwalk = \"10m\"";
+    fn a_full_table_has_the_size_and_interval_of_the_file() {
+        let text = "table = \"full\"\n[limits]\ntable_contacts = 500\n[intervals]\ncrawl = \"10m\"";
         let file: ConfigFile = toml::from_str(text).unwrap();
         let full = FullTable::default().contacts(500).walk(Duration::from_secs(600));
-        assert_eq!(file.table(), TableMode::Full(full));
-        let error = toml::from_str::<ConfigFile>("table = \"one-hop\"").unwrap_err();
-        assert!(told("", &error).contains("\"kademlia\" or \"full\""), "{error}");
+        assert_eq!(file.table(file.table), TableMode::Full(full));
     }
 
     #[test]
-    fn a_node_that_stores_nothing_for_others_need_not_be_read_only() {
-        let file: ConfigFile = toml::from_str("stores = false").unwrap();
-        assert!(!file.core().stores && file.role() == RoleChoice::Auto);
-        assert!(ConfigFile::default().core().stores);
-    }
-
-    #[test]
-    fn what_no_node_can_be_is_refused() {
+    fn invalid_settings_are_refused() {
         for text in [
             "[parameters]\nk = 33",
             "[parameters]\nk = 0",

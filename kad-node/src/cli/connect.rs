@@ -1,4 +1,4 @@
-//! `connect` and `listen`: standard input and output with a peer, by its id alone.
+//! `connect` and `listen`: exchange standard input and output with a peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,88 +14,87 @@ use serde_json::{Map, Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::arguments::{ClientArgs, PathArgs};
-use super::client::{with_calling_node, with_reachable_node};
+use super::arguments::PeerArgs;
+use super::client::{named_instead, with_calling_node, with_reachable_node};
 use super::forward::{request, serve::ForwardArgs, spec::Target};
 use super::invitation::{self, Given};
 use super::parse::parse_listen;
-use super::paths::Journal;
+use super::paths::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
-use super::reply::{Answer, Failure, aside, aside_json};
+use super::reply::{self, Answer, Failure, aside, aside_json, notice};
 use super::signals::Stop;
 
-/// What is spoken without a name for it (`pipe/confirmed.rs`). What has another name is nothing but the bytes, so that
-/// any application can be at the other end.
+/// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
+/// data, so that the peer may be any application.
 const PIPE: &str = "nautilus-kad/pipe/2";
 
-/// How long a peer is looked for that nobody knows: whoever starts both ends at once should not have to start one
-/// again. A card is out some seconds after its node has joined.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Limit on the search for an unknown peer. A node publishes its addresses some seconds after it has joined, and both
+/// ends may be started at the same time.
+const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a peer that has connected may take to open a stream: it does so at once. Peers are served one after the
-/// other, so whoever opens nothing would keep all others away.
+/// Between two lookups of an unknown peer.
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// Limit on the time until a connected peer opens its streams. Other peers wait meanwhile.
 const STREAM_WITHIN: Duration = Duration::from_secs(10);
 
-/// Peers that are turned away and hear why, at once. Further ones only learn that the connection was closed.
+/// The most refused peers being sent the reason at a time. Connections of further ones are closed without it.
 const MAX_REFUSED: usize = 16;
 
-/// Between two looks.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How long `listen` waits for the publication of its peer record before it prints the invitation. It takes two seconds
+/// after the node has joined.
+const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node connect INVITATION --bootstrap 192.0.2.7:4000\n  \
                   tar c photos | kad-node connect INVITATION\n  \
-                  ssh -o ProxyCommand='kad-node connect ID --to 22' somebody@anywhere\n\n\
-                  Standard output is what the peer sends. It ends when both inputs have ended; an input that is a terminal \
-                  ends with the other one. The exit status is 0 only if both outputs have taken everything. Which path is in \
-                  use is told on standard error, and so is, with --json, the object at the end. At the peer: kad-node \
-                  listen, or for --to kad-node run --allow-forward."
+                  ssh -o ProxyCommand='kad-node connect ID --to 22' user@home\n\n\
+                  Run 'kad-node listen' at the peer first, or for --to 'kad-node run --allow-forward'. The command ends when \
+                  both inputs have ended; a terminal ends with the input of the peer. Exit status 0 means that both outputs \
+                  have taken all data. Standard error shows which path is in use, and with --json a report at the end."
 )]
 pub(crate) struct ConnectArgs {
-    /// The peer: the invitation that it prints, or the 64 hexadecimal digits of its id
+    /// The invitation that the peer prints, or its id
     #[arg(value_name = "INVITATION|ID", value_parser = invitation::parse)]
     peer: Given,
-    /// What the peer listens for: any name of at most 64 bytes. With a name the peer may be any application, and what it
-    /// has read counts as taken
+    /// Protocol that the peer listens for, at most 64 bytes; for other applications than 'kad-node listen'
     #[arg(default_value = PIPE)]
     protocol: Protocol,
-    /// Pipe to a TCP port of the peer's machine, or to one that it reaches, if the peer allows that
+    /// Connect to a TCP port of the peer's machine or network, if the peer allows that
     #[arg(long, value_name = "[HOST:]PORT", conflicts_with = "protocol")]
     to: Option<Target>,
     #[command(flatten)]
-    paths: PathArgs,
-    #[command(flatten)]
-    client: ClientArgs,
+    own: PeerArgs,
 }
 
-/// Connects to a peer, and tells a person that it takes a moment. Says after what time it was known where the peer is.
+/// Connects to a peer. Also returns the time that it took to find its addresses.
 pub(super) async fn reach(
     node: &Node,
     id: NodeId,
     protocol: Protocol,
-    quiet: bool,
 ) -> Result<(Connection, Duration), Failure> {
-    if !quiet {
-        aside(&format!("this is {}, looking for {id}", node.id()));
-    }
-    let _progress = Progress::waiting("connecting", quiet);
+    notice(&format!("this is {}, looking for {id}", node.id()));
+    let _progress = Progress::waiting("connecting");
     let began = Instant::now();
     let mut unknown_since = None;
     loop {
         let attempt = async {
-            node.card(id).await?;
+            node.peer_record(id).await?;
             let found = began.elapsed();
-            // A card of a moment ago may not help, and the next one say that the peer has stopped.
+            // This reads the peer record again if the last one does not help.
             Ok::<_, ConnectError>((node.connect(id, protocol.clone()).await?, found))
         };
         match attempt.await {
-            // Who was started a moment ago has not told others yet where it is.
+            // A new node has not published its addresses yet.
             Err(ConnectError::NotFound { .. } | ConnectError::Stopped { .. })
-                if unknown_since.get_or_insert_with(Instant::now).elapsed() + AGAIN_AFTER < PATIENCE =>
+                if unknown_since.get_or_insert_with(Instant::now).elapsed() + AGAIN_AFTER < FOUND_WITHIN =>
             {
                 tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            Err(error @ ConnectError::NotFound { .. }) => {
+                return Err(Failure::from(error).and_if_any(named_instead(node, id.to_bytes()).await));
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
                 return Err(Failure::from(error).and(&must_name(node.id())));
@@ -105,44 +104,43 @@ pub(super) async fn reach(
     }
 }
 
-pub(crate) async fn connect(args: ConnectArgs, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn connect(args: ConnectArgs) -> Result<Answer, Failure> {
     let ConnectArgs {
         peer,
         protocol,
         to,
-        paths,
-        client,
+        own,
     } = args;
     let invitation = peer.map_err(Failure::usage)?;
-    let (id, keypair) = (invitation.peer, invitation.keypair(&client)?);
+    let (id, keypair) = (invitation.peer, invitation.keypair(own.identity.as_deref())?);
     let protocol = if to.is_some() {
         request::protocol()
     } else {
         protocol
     };
-    // In the other protocols the peer says why it lets this node go.
+    // In the other protocols, the peer sends the reason why it refuses a connection.
     let is_named = to.is_none() && protocol.as_str() != PIPE;
-    // From here on a signal is not lost, whatever is under way.
+    // Signals are caught from here on.
     let mut stop = Stop::new()?;
-    with_calling_node(&client.network, keypair, paths, json, async move |node| {
+    with_calling_node(&own.client, keypair, async move |node| {
         let mut stdin = tokio::io::stdin();
         let began = Instant::now();
         let connecting = async {
-            let (connection, found) = reach(node, id, protocol, json).await?;
-            let journal = Journal::follow(&connection, began, Some(found), json);
+            let (connection, found) = reach(node, id, protocol).await?;
+            let path_log = PathLog::follow(&connection, began, Some(found));
             let piping = async {
                 let pipe = open(&connection, to.as_ref()).await?;
-                pipe.run(connection.clone(), &mut stdin, &journal).await
+                pipe.run(connection.clone(), &mut stdin, &path_log).await
             };
             match piping.await {
-                Ok(()) => Ok(journal.json()),
-                Err(failure) if is_named && !journal.has_received() && was_turned_away(&connection) => {
+                Ok(()) => Ok(path_log.json()),
+                Err(failure) if is_named && !path_log.has_received() && was_turned_away(&connection) => {
                     Err(failure.and(&must_name(node.id())))
                 }
                 Err(failure) => Err(failure),
             }
         };
-        // The node leaves in order then, and the peer learns of it at once.
+        // After a signal, the node still shuts down, which notifies the peer at once.
         let fields = tokio::select! {
             done = connecting => done?,
             signal = stop.signal() => return Err(Failure::ended_by(signal)),
@@ -152,12 +150,12 @@ pub(crate) async fn connect(args: ConnectArgs, json: bool) -> Result<Answer, Fai
     .await
 }
 
-/// What may help where a peer closes a connection without a word.
+/// Advice if a peer closes a connection without a reason.
 fn must_name(own: NodeId) -> String {
-    format!("connect with the invitation that the peer prints, or have its --from name this id: {own}")
+    format!("connect with the invitation that the peer prints, or add this id to its --from: {own}")
 }
 
-/// Whether the peer has closed a connection, or has never used it.
+/// Whether the peer has refused a connection.
 fn was_turned_away(connection: &Connection) -> bool {
     matches!(
         connection.closed().now_or_never(),
@@ -165,7 +163,7 @@ fn was_turned_away(connection: &Connection) -> bool {
     )
 }
 
-/// Opens a pipe, to a target of the peer if there is one.
+/// Opens a pipe, to a port at the peer if one is given.
 async fn open(connection: &Connection, to: Option<&Target>) -> Result<Pipe, Failure> {
     let failed = |error: io::Error| Failure::negative(error.to_string());
     if connection.protocol().as_str() == PIPE {
@@ -190,64 +188,65 @@ fn with_peer(mut fields: Map<String, Value>, peer: NodeId) -> Answer {
 #[command(after_help = "Examples:\n  kad-node listen --bootstrap 192.0.2.7:4000\n  \
                   kad-node listen --key me.key --from ID > photos.tar\n  \
                   kad-node listen --key me.key --keep --allow-forward 22 --from ID\n\n\
-                  Standard error has an invitation, which admits the peer that connects with it until this command ends. With \
-                  --from there is none, and only these ids are admitted; the own id stays the same with --key. Standard output is what the \
-                  peer sends. It ends when both inputs have ended; an input that is a terminal ends with the other one. The \
-                  exit status is 0 only if both outputs have taken everything. With --json the first line of standard error is an object with id, \
-                  protocol and invitation, and then there is one for each peer. At the peer: kad-node connect INVITATION, or \
-                  kad-node forward INVITATION.")]
+                  The command prints an invitation on standard error. It admits one peer until the command ends; run \
+                  'kad-node connect INVITATION' or 'kad-node forward INVITATION' there. With --from, only these ids are \
+                  admitted; give --key too, so that the id of this node stays the same. The command ends when both inputs have \
+                  ended; a terminal ends with the input of the peer. Exit status 0 means that both outputs have taken all data. \
+                  With --json, standard error has an object with id, protocol and invitation, and one for each peer.")]
 pub(crate) struct ListenArgs {
-    /// What to listen for: any name of at most 64 bytes
+    /// Protocol to listen for, at most 64 bytes
     #[arg(default_value = PIPE)]
     protocol: Protocol,
-    /// Go on with the next one when a peer has gone
+    /// Accept the next peer after one disconnects
     #[arg(long)]
     keep: bool,
-    /// Where to listen, at most one address for each family; port 0 is any free port [default: any free port]
+    /// Address to listen on, at most one IPv4 and one IPv6; port 0 is any free port [default: any free port]
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
     #[command(flatten)]
     forward: ForwardArgs,
     #[command(flatten)]
-    paths: PathArgs,
-    #[command(flatten)]
-    client: ClientArgs,
+    own: PeerArgs,
 }
 
-pub(crate) async fn listen(args: ListenArgs, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn listen(args: ListenArgs) -> Result<Answer, Failure> {
     let ListenArgs {
         protocol,
         keep,
         listen,
         forward,
-        paths,
-        client,
+        own,
     } = args;
-    let mut forward = forward.or(&client.network.config()?);
-    // From here on a signal is not lost, whatever is under way.
+    let mut forward = forward.or(&own.client.config()?);
+    // Signals are caught from here on.
     let mut stop = Stop::new()?;
-    with_reachable_node(&client, paths, &listen, json, async move |node| {
+    with_reachable_node(&own, &listen, async move |node| {
         let listener = node.listen(protocol.clone())?;
         let invitation = forward
             .invite(node.id())?
             .map(|invitation| invitation.to_string());
         forward.clone().serve(node)?;
-        if json {
+        notice(&format!("listening as {}", node.id()));
+        if invitation.is_some() {
+            // A peer that connects earlier does not find this node, and has to retry.
+            tokio::select! {
+                _ = timeout(PUBLISHED_WITHIN, node.published()) => {}
+                signal = stop.signal() => return Err(Failure::ended_by(signal)),
+            }
+        }
+        if reply::is_json() {
             let fields = json!({
                 "id": node.id().to_string(),
                 "protocol": protocol.as_str(),
                 "invitation": invitation,
             });
             aside_json(&fields);
-        } else {
-            aside(&format!("listening as {}", node.id()));
-            if let Some(invitation) = invitation {
-                let protocol = match protocol.as_str() {
-                    PIPE => String::new(),
-                    other => format!(" {other}"),
-                };
-                aside(&format!("at the peer: kad-node connect {invitation}{protocol}"));
-            }
+        } else if let Some(invitation) = invitation {
+            let protocol = match protocol.as_str() {
+                PIPE => String::new(),
+                other => format!(" {other}"),
+            };
+            aside(&format!("at the peer: kad-node connect {invitation}{protocol}"));
         }
         let mut stdin = tokio::io::stdin();
         let refused = Arc::new(Semaphore::new(MAX_REFUSED));
@@ -261,25 +260,23 @@ pub(crate) async fn listen(args: ListenArgs, json: bool) -> Result<Answer, Failu
             if let Err(why) = forward.admits(peer) {
                 aside(&why.here());
                 if protocol.as_str() == PIPE
-                    && let Ok(place) = refused.clone().try_acquire_owned()
+                    && let Ok(permit) = refused.clone().try_acquire_owned()
                 {
                     tokio::spawn(async move {
                         confirmed::refuse(connection, &why.there()).await;
-                        drop(place);
+                        drop(permit);
                     });
                 }
                 continue;
             }
-            if !json {
-                aside(&format!("{peer} has connected"));
-            }
+            notice(&format!("{peer} has connected"));
             let serving = async {
-                let journal = Journal::follow(&connection, Instant::now(), None, json);
-                // It is not the one that is waited for, with or without --keep.
-                let pipe = accept(&connection).await.map_err(NotServed::Nothing)?;
-                let served = pipe.run(connection, &mut stdin, &journal).await;
-                served.map_err(NotServed::BrokenOff)?;
-                Ok(with_peer(journal.json(), peer))
+                let path_log = PathLog::follow(&connection, Instant::now(), None);
+                // A peer that opens no stream does not end the command, with or without --keep.
+                let pipe = accept(&connection).await.map_err(NotServed::NoStream)?;
+                let served = pipe.run(connection, &mut stdin, &path_log).await;
+                served.map_err(NotServed::Failed)?;
+                Ok(with_peer(path_log.json(), peer))
             };
             let served = tokio::select! {
                 served = serving => served,
@@ -287,25 +284,25 @@ pub(crate) async fn listen(args: ListenArgs, json: bool) -> Result<Answer, Failu
             };
             match served {
                 Ok(answer) if !keep => return Ok(answer),
-                Err(NotServed::BrokenOff(failure)) if !keep => return Err(failure),
-                Ok(answer) if json => answer.print_aside(),
+                Err(NotServed::Failed(failure)) if !keep => return Err(failure),
+                Ok(answer) if reply::is_json() => answer.print_aside(),
                 Ok(_) => {}
-                Err(NotServed::BrokenOff(failure)) => aside(&format!("{peer}: {}", failure.sentence())),
-                Err(NotServed::Nothing(why)) => aside(&format!("{peer} opened no stream: {why}")),
+                Err(NotServed::Failed(failure)) => aside(&format!("{peer}: {}", failure.sentence())),
+                Err(NotServed::NoStream(why)) => aside(&format!("{peer} opened no stream: {why}")),
             }
         }
     })
     .await
 }
 
-/// Why a peer that had connected was not served.
+/// Why no data was exchanged with a connected peer, or not all of it.
 enum NotServed {
-    /// It opened nothing, and why.
-    Nothing(String),
-    BrokenOff(Failure),
+    /// It opened no stream.
+    NoStream(String),
+    Failed(Failure),
 }
 
-/// The pipe that a peer opens.
+/// Accepts the streams of a peer.
 async fn accept(connection: &Connection) -> Result<Pipe, String> {
     let opening = async {
         if connection.protocol().as_str() == PIPE {

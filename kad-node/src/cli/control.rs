@@ -1,187 +1,165 @@
-//! How a command reaches the node that runs with a data directory, and has its store to itself: by a socket in the
-//! directory, one line of JSON each way.
-//!
-//! Only its owner can open the socket.
+//! Asks a running node, over a Unix socket in its data directory that only its owner can open: one line of JSON each
+//! way.
 
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use kad_core::Key;
-use kad_node::Node;
-use kad_node::kept::KeptFiles;
-use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Notify;
+use clap::Args;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
 
-use super::holdings::{Rows, rows};
-use super::parse::now;
-use super::reply::Failure;
-use super::status;
+use super::reply::{Answer, Failure};
 
-const NAME: &str = "control";
+/// Name of the socket in the data directory.
+pub(crate) const SOCKET: &str = "control";
 
-/// The most bytes of a question: as many keys as a node keeps files, twice over.
-const MAX_QUESTION: u64 = 512 << 10;
+/// The socket is made under this name, which the kernel lists, and renamed once only the owner can open it.
+pub(crate) const NEW_SOCKET: &str = "control.new";
 
-/// The most bytes of an answer: three times what the most holdings take, with all of their samples.
+/// Limit on an answer in bytes: three times the longest list of pinned files.
 const MAX_ANSWER: u64 = 64 << 20;
 
-/// Who asks has so long to do it, and as long again to take the answer: nobody else is answered meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// A list reads all of the node's own records. That takes seconds with a full store of the default size, and minutes on
+/// a slow disk.
+const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 
-/// The longest that an answer is waited for: a full store of the default size is read in some seconds, from a slow disk
-/// in minutes.
-const LONGEST_ANSWER: Duration = Duration::from_secs(300);
-
-/// The files that a node keeps, and a word when there are more of them.
-pub(crate) struct Shared {
-    pub(crate) files: Mutex<KeptFiles>,
-    pub(crate) more: Notify,
-}
-
-/// Answers the commands of this machine, one after another; ends only with its task.
-pub(crate) async fn serve(node: Node, data: PathBuf, shared: Arc<Shared>) {
-    let listener = match listen(&data.join(NAME)) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::warn!(%error, "'kad-node list' and 'keep' will not reach this node while it runs");
-            return;
-        }
-    };
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                if let Err(error) = answer(stream, &node, &shared).await {
-                    tracing::debug!(%error, "a command could not be answered");
-                }
-            }
-            // Too many files are open; that passes.
-            Err(error) => {
-                tracing::warn!(%error, "a command could not be let in");
-                tokio::time::sleep(PATIENCE).await;
-            }
-        }
-    }
-}
-
-/// What a node left behind that was killed is replaced: this one holds the directory. Nobody can open the socket before
-/// it is its owner's alone.
-fn listen(path: &Path) -> io::Result<UnixListener> {
-    let beside = path.with_extension("new");
-    match std::fs::remove_file(&beside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let listener = UnixListener::bind(&beside)?;
-    std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o600))?;
-    std::fs::rename(&beside, path)?;
-    Ok(listener)
-}
-
-async fn answer(mut stream: UnixStream, node: &Node, shared: &Shared) -> io::Result<()> {
-    let mut line = Vec::new();
-    let (reader, mut writer) = stream.split();
-    let mut reader = BufReader::new(reader.take(MAX_QUESTION));
-    tokio::time::timeout(PATIENCE, reader.read_until(b'\n', &mut line)).await??;
-    let told = match question(&line) {
-        Some(Question::List) => {
-            let wanted = shared.files.lock().unwrap_or_else(PoisonError::into_inner).keys();
-            match node.holdings(wanted).await {
-                Ok(listing) => json!({ "listing": rows(&listing) }),
-                Err(error) => json!({ "error": error.to_string() }),
-            }
-        }
-        Some(Question::Status) => match status::of(node).await {
-            Ok(status) => json!({ "status": status }),
-            Err(error) => json!({ "error": error.to_string() }),
-        },
-        Some(Question::Keep(keys)) => {
-            let mut files = shared.files.lock().unwrap_or_else(PoisonError::into_inner);
-            match files.add(keys, now()) {
-                Ok(added) => {
-                    shared.more.notify_one();
-                    json!({ "added": added })
-                }
-                Err(error) => json!({ "error": error.to_string() }),
-            }
-        }
-        None => {
-            json!({ "error": "the node that runs there is of another version; stop it, ask again, and start it again" })
-        }
-    };
-    let told = format!("{told}\n");
-    tokio::time::timeout(PATIENCE, writer.write_all(told.as_bytes())).await??;
-    writer.shutdown().await
-}
-
-enum Question {
-    List,
+/// A request to a running node. Keys are hexadecimal.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Request {
     Status,
-    Keep(Vec<Key>),
+    Peers,
+    /// How to join its network.
+    Join,
+    /// The pinned files.
+    Pinned,
+    Pin(Vec<String>),
+    Unpin(String),
 }
 
-fn question(line: &[u8]) -> Option<Question> {
-    let asked: Value = serde_json::from_slice(line).ok()?;
-    if asked["list"] == true {
-        return Some(Question::List);
+/// Selects a running node.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct NodeArgs {
+    /// Data directory of the node [default: KAD_DATA, or that of the only node that this user runs here]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
+}
+
+impl NodeArgs {
+    /// The data directory. `configured`: that of the config file.
+    pub(crate) fn directory(&self, configured: Option<&PathBuf>) -> Result<PathBuf, Failure> {
+        if let Some(data) = named(self.data.as_ref()).or_else(|| configured.cloned()) {
+            return Ok(data);
+        }
+        let mut running = running();
+        match running.len() {
+            1 => Ok(running.remove(0)),
+            0 => Err(Failure::usage(
+                "no running node with a data directory was found; give the directory of a node with --data DIR",
+            )),
+            _ => {
+                let all: Vec<_> = running.iter().map(|data| data.display().to_string()).collect();
+                let all = all.join(", ");
+                Err(Failure::usage(format!(
+                    "this user runs several nodes; choose one with --data: {all}"
+                )))
+            }
+        }
     }
-    if asked["status"] == true {
-        return Some(Question::Status);
+}
+
+/// The data directory of the flag or of KAD_DATA.
+pub(crate) fn named(flag: Option<&PathBuf>) -> Option<PathBuf> {
+    let variable = || std::env::var_os("KAD_DATA").filter(|data| !data.is_empty());
+    flag.cloned().or_else(|| variable().map(PathBuf::from))
+}
+
+/// The data directories of the running nodes of this user: a node of another one could lead commands into its own
+/// network. None on other systems than Linux, or if KAD_DATA is set.
+pub(crate) fn running() -> Vec<PathBuf> {
+    if std::env::var_os("KAD_DATA").is_some() {
+        return Vec::new();
     }
-    let keys = asked["keep"].as_array()?;
-    let key = |key: &Value| key.as_str()?.parse().ok();
-    keys.iter().map(key).collect::<Option<_>>().map(Question::Keep)
+    let owner = |path: &Path| std::fs::metadata(path).map(|found| found.uid()).ok();
+    let user = owner(Path::new("/proc/self"));
+    let listed = std::fs::read_to_string("/proc/net/unix").unwrap_or_default();
+    let mut found = directories(&listed);
+    found.retain(|data| user.is_some() && owner(&data.join(SOCKET)) == user);
+    found
 }
 
-/// What the node that runs with a data directory keeps; `None` if none does.
-pub(crate) async fn list(data: &Path) -> Option<Result<Rows, Failure>> {
-    let told = ask(data, &json!({ "list": true })).await?;
-    Some(told.and_then(|mut told| {
-        serde_json::from_value(told["listing"].take()).map_err(|error| {
-            Failure::usage(format!("the node that runs there is of another version: {error}"))
-        })
-    }))
+/// The data directories in the kernel's list of Unix sockets. The path is the last of eight columns (proc_net_unix(5)),
+/// and connections of a socket have the same one.
+fn directories(listed: &str) -> Vec<PathBuf> {
+    let paths = listed.lines().filter_map(|line| Some(line.split_once('/')?.1));
+    let mut found: Vec<PathBuf> = paths
+        .map(|path| Path::new("/").join(path))
+        .filter(|path| path.file_name().is_some_and(|name| name == NEW_SOCKET))
+        .filter_map(|path| path.parent().map(Path::to_owned))
+        .collect();
+    found.sort_unstable();
+    found.dedup();
+    found
 }
 
-/// What the node that runs with a data directory says of itself; `None` if none does.
-pub(crate) async fn status(data: &Path) -> Option<Result<Value, Failure>> {
-    let told = ask(data, &json!({ "status": true })).await?;
-    Some(told.map(|mut told| told["status"].take()))
-}
-
-/// Lets the node that runs with a data directory keep these as well, and says how many are new; `None` if none does.
-pub(crate) async fn keep(data: &Path, keys: &[Key]) -> Option<Result<u64, Failure>> {
-    let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
-    let told = ask(data, &json!({ "keep": keys })).await?;
-    Some(told.map(|told| told["added"].as_u64().unwrap_or_default()))
-}
-
-async fn ask(data: &Path, question: &Value) -> Option<Result<Value, Failure>> {
-    let stream = UnixStream::connect(data.join(NAME)).await.ok()?;
-    let failed = |why: &dyn std::fmt::Display| {
-        Failure::usage(format!(
-            "the node that runs with {} does not answer ({why}); stop it, ask again, and start it again",
-            data.display()
-        ))
+/// Sends a request, and returns the answer of the node. `None` if no node runs with this directory.
+pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer, Failure>> {
+    let stream = UnixStream::connect(data.join(SOCKET)).await.ok()?;
+    let answer = tokio::time::timeout(ANSWER_WITHIN, exchange(stream, request)).await;
+    let why = match answer {
+        Ok(Ok(answer)) => return Some(answer),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("{} s have passed", ANSWER_WITHIN.as_secs()),
     };
-    let told = tokio::time::timeout(LONGEST_ANSWER, exchange(stream, question)).await;
-    Some(match told {
-        Err(_) => Err(failed(&"it takes too long")),
-        Ok(Err(error)) => Err(failed(&error)),
-        Ok(Ok(told)) => match told["error"].as_str() {
-            Some(sentence) => Err(Failure::usage(sentence)),
-            None => Ok(told),
-        },
+    let data = data.display();
+    Some(Err(Failure::usage(format!(
+        "the node that runs with {data} does not answer ({why}); restart it"
+    ))))
+}
+
+/// [`ask`], where the node has to run.
+pub(crate) async fn ask_running(data: &Path, request: &Request) -> Result<Answer, Failure> {
+    ask(data, request).await.unwrap_or_else(|| {
+        let data = data.display();
+        Err(Failure::negative(format!(
+            "no node runs with {data}; start it with 'kad-node run --data {data}'"
+        )))
     })
 }
 
-async fn exchange(mut stream: UnixStream, question: &Value) -> io::Result<Value> {
-    stream.write_all(format!("{question}\n").as_bytes()).await?;
-    let mut told = Vec::new();
-    stream.take(MAX_ANSWER).read_to_end(&mut told).await?;
-    Ok(serde_json::from_slice(&told)?)
+/// Fields of an answer that a command reads.
+pub(crate) fn read<T: DeserializeOwned>(answer: Answer) -> Result<T, Failure> {
+    serde_json::from_value(answer.into_json()).map_err(|error| {
+        Failure::usage(format!(
+            "the running node has another version ({error}); restart it"
+        ))
+    })
+}
+
+async fn exchange(mut stream: UnixStream, request: &Request) -> io::Result<Result<Answer, Failure>> {
+    let mut line = serde_json::to_vec(request)?;
+    line.push(b'\n');
+    stream.write_all(&line).await?;
+    let mut answer = Vec::new();
+    stream.take(MAX_ANSWER).read_to_end(&mut answer).await?;
+    Ok(serde_json::from_slice(&answer)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn running_nodes_are_found_in_the_list_of_unix_sockets() {
+        let listed = "Num       RefCount Protocol Flags    Type St Inode Path\n\
+                      0000000000000000: 00000002 00000000 00010000 0001 01 21 /var/lib/my node/control.new\n\
+                      0000000000000000: 00000003 00000000 00000000 0001 03 22 /var/lib/my node/control.new\n\
+                      0000000000000000: 00000002 00000000 00010000 0001 01 23 @/tmp/abstract\n\
+                      0000000000000000: 00000003 00000000 00000000 0001 03 24\n";
+        assert_eq!(directories(listed), [PathBuf::from("/var/lib/my node")]);
+    }
 }

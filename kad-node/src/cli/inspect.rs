@@ -1,60 +1,56 @@
-//! `find-node`, `closest` and `ping`: questions about the network itself.
+//! `find-node`, `closest` and `ping`.
 
 use clap::Args;
-use comfy_table::Table;
 use kad_core::{Key, NodeId, Rejection, UnixTime};
 use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatClass;
 use kad_net::quic::QuicAddress;
-use kad_node::{Peer, Whereabouts};
+use kad_node::{NodeAddresses, Peer};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
-use super::client::{with_lone_node, with_node};
-use super::parse::{now, parse_key, parse_node_id};
-use super::reply::{Answer, Failure};
-use super::values::{addresses, contact_json};
+use super::client::{named_instead, with_lone_node, with_node};
+use super::parse::{millis, now, parse_key, parse_node_id};
+use super::reply::{Answer, Failure, table};
+use super::stored::{addresses, contact_json};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node find-node ID --bootstrap 192.0.2.7:4000")]
 pub(crate) struct FindNodeArgs {
-    /// Whom to find: 64 hexadecimal digits
+    /// Id of the node, as 'kad-node key show' prints it
     #[arg(value_parser = parse_node_id)]
     id: NodeId,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn find_node(args: FindNodeArgs, json: bool) -> Result<Answer, Failure> {
-    let FindNodeArgs { id, client } = args;
-    with_node(
-        &client.network,
-        client.key.as_deref(),
-        json,
-        async move |node| match node.find_node(id).await? {
-            Some(found)
-                if found.contact.is_some() || found.card.as_ref().is_some_and(|card| !card.is_nowhere()) =>
-            {
-                Ok(whereabouts(id, &found))
-            }
-            Some(_) => Err(Failure::negative(format!(
-                "the node {id} has stopped: its card says that it is nowhere"
-            ))),
-            None => Err(Failure::negative(format!(
-                "the node {id} was not found: it does not answer, and no card of it is there"
-            ))),
-        },
-    )
+pub(crate) async fn find_node(args: FindNodeArgs) -> Result<Answer, Failure> {
+    let (id, client) = (args.id, &args.client);
+    with_node(client, async |node| {
+        let Some(found) = node.find_node(id).await? else {
+            let failure = Failure::negative(format!("no node with the id {id} was found"));
+            return Err(failure.and_if_any(named_instead(node, id.to_bytes()).await));
+        };
+        // A node that shuts down publishes an empty peer record.
+        let has_stopped = found
+            .peer_record
+            .as_ref()
+            .is_none_or(|peer_record| peer_record.is_nowhere());
+        match found.contact.is_none() && has_stopped {
+            true => Err(Failure::negative(format!("the node {id} has shut down"))),
+            false => Ok(whereabouts(id, &found)),
+        }
+    })
     .await
 }
 
-/// Where a node is, as its contact and its card say.
-fn whereabouts(id: NodeId, found: &Whereabouts<QuicAddress>) -> Answer {
-    let (contact, card) = (found.contact.as_ref(), found.card.as_ref());
-    // Who answers serves, whatever an older card says.
-    let serves = contact.is_some() || card.is_some_and(|card| card.serves);
-    let role = if serves { "server" } else { "client" };
+/// The addresses of a node, from its contact and its peer record.
+fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
+    let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
+    // Only servers answer, even if an older record says otherwise.
+    let is_server = contact.is_some() || record.is_some_and(|record| record.serves);
+    let role = if is_server { "server" } else { "client" };
     let kind = |kind| match kind {
         CandidateKind::Lan => "lan",
         CandidateKind::Verified => "verified",
@@ -62,69 +58,54 @@ fn whereabouts(id: NodeId, found: &Whereabouts<QuicAddress>) -> Answer {
         CandidateKind::Observed => "observed",
         CandidateKind::Relayed => "relayed",
     };
-    let nat = card.map(|card| match card.class {
+    let nat = record.map(|record| match record.class {
         NatClass::Unknown => "unknown",
         NatClass::EndpointIndependent => "endpoint-independent",
         NatClass::EndpointDependent => "endpoint-dependent",
     });
-    let candidates = card.map_or(&[][..], |card| &card.candidates);
-    let relays = card.map_or(&[][..], |card| &card.relays);
-    let mut fields = json!({
+    let candidates = record.map_or(&[][..], |record| &record.candidates);
+    let relays = record.map_or(&[][..], |record| &record.relays);
+    let mut table = table(&[]);
+    table.add_row(["role", role]);
+    for socket in contact.iter().flat_map(|contact| contact.address.sockets()) {
+        table.add_row(["address", &socket.to_string(), "answers"]);
+    }
+    for candidate in candidates {
+        table.add_row(["published", &candidate.address.to_string(), kind(candidate.kind)]);
+    }
+    for relay in relays {
+        table.add_row(["relay", &relay.address.to_string(), &relay.id.to_string()]);
+    }
+    let candidates = candidates
+        .iter()
+        .map(|candidate| json!({ "address": candidate.address.to_string(), "kind": kind(candidate.kind) }));
+    let fields = json!({
         "id": id.to_string(),
         "role": role,
         "addresses": contact.map_or_else(Vec::new, |contact| addresses(&contact.address)),
-        "candidates": candidates
-            .iter()
-            .map(|candidate| json!({ "address": candidate.address.to_string(), "kind": kind(candidate.kind) }))
-            .collect::<Vec<_>>(),
+        "candidates": candidates.collect::<Vec<_>>(),
         "relays": relays.iter().map(contact_json).collect::<Vec<_>>(),
+        "nat": nat,
+        "expires": found.expires.map(UnixTime::as_secs),
     });
-    fields["nat"] = json!(nat);
-    fields["expires"] = json!(found.expires.map(UnixTime::as_secs));
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.add_row(["role".to_owned(), role.to_owned(), String::new()]);
-    for socket in contact.iter().flat_map(|contact| contact.address.sockets()) {
-        table.add_row([
-            "address".to_owned(),
-            socket.to_string(),
-            "it answers there".to_owned(),
-        ]);
-    }
-    for candidate in candidates {
-        table.add_row([
-            "card".to_owned(),
-            candidate.address.to_string(),
-            kind(candidate.kind).to_owned(),
-        ]);
-    }
-    for relay in relays {
-        table.add_row([
-            "relay".to_owned(),
-            relay.address.to_string(),
-            relay.id.to_string(),
-        ]);
-    }
     Answer::new(fields, table.trim_fmt())
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node closest KEY --bootstrap 192.0.2.7:4000")]
 pub(crate) struct ClosestArgs {
-    /// The point to look around: 64 hexadecimal digits
+    /// Key, or id of a node
     #[arg(value_name = "KEY", value_parser = parse_key)]
     target: Key,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn closest(args: ClosestArgs, json: bool) -> Result<Answer, Failure> {
-    let ClosestArgs { target, client } = args;
-    with_node(&client.network, client.key.as_deref(), json, async move |node| {
+pub(crate) async fn closest(args: ClosestArgs) -> Result<Answer, Failure> {
+    let (target, client) = (args.target, &args.client);
+    with_node(client, async |node| {
         let closest = node.closest(target).await?;
-        let mut table = Table::new();
-        table.load_style(comfy_table::presets::NOTHING);
-        table.set_header(["bits in common", "node id", "addresses"]);
+        let mut table = table(&["common prefix, bits", "node id", "addresses"]);
         let mut all = Vec::new();
         for contact in &closest.contacts {
             let bits = target.distance(contact.id.to_key()).leading_zeros();
@@ -151,7 +132,7 @@ pub(crate) async fn closest(args: ClosestArgs, json: bool) -> Result<Answer, Fai
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node ping 192.0.2.7:4000")]
 pub(crate) struct PingArgs {
-    /// Whom to ask
+    /// Address of the node
     #[arg(value_name = "[ID@]HOST:PORT")]
     peer: Peer,
     #[command(flatten)]
@@ -159,36 +140,31 @@ pub(crate) struct PingArgs {
 }
 
 pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
-    let PingArgs { peer, network } = args;
-    with_lone_node(&network, &peer, async |node| {
-        // Who is there is learnt by a handshake, so the question itself takes one round trip.
+    let peer = args.peer;
+    with_lone_node(&args.network, async |node| {
+        // The handshake comes first, so that the ping takes one round trip.
         let contact = node.identify(&peer).await?;
         let pong = node.ping(contact.clone()).await?;
-        let refusal = node.refuses_records(contact.clone()).await?;
-        let stores = match refusal {
-            None => "yes",
-            Some(Rejection::StoresNothing | Rejection::ReadOnly) => "no, as it was told",
-            Some(Rejection::Busy) => "no: its disk is full or fails, or it has too much to do; its log says more",
-            // An earlier version does not understand the question.
-            Some(_) => "unknown",
+        let (stores, why) = match node.refuses_records(contact.clone()).await? {
+            None => (Some(true), "yes"),
+            Some(Rejection::StoresNothing | Rejection::ReadOnly) => (Some(false), "no, by its configuration"),
+            Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
+            // Nodes of an earlier version do not know the request.
+            Some(_) => (None, "unknown"),
         };
         let ahead = i128::from(pong.unix.as_secs()) - i128::from(now().as_secs());
         let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
-        let millis = pong.took.as_secs_f64() * 1e3;
+        let round_trip = millis(pong.took);
         let fields = json!({
             "id": contact.id.to_string(),
             "addresses": addresses(&contact.address),
-            "round_trip_ms": millis,
+            "round_trip_ms": round_trip,
             "observed": addresses(&pong.observed),
             "clock_difference_s": ahead,
-            "stores": match refusal {
-                None => Some(true),
-                Some(Rejection::StoresNothing | Rejection::ReadOnly | Rejection::Busy) => Some(false),
-                Some(_) => None,
-            },
+            "stores": stores,
         });
         let text = format!(
-            "node id     {}\naddress     {}\nround trip  {millis:.3} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {stores}",
+            "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {why}",
             contact.id, contact.address, pong.observed
         );
         Ok(Answer::new(fields, text))

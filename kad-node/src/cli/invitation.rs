@@ -1,26 +1,28 @@
-//! Invitations: a node id and a secret in one string, `ID#SECRET`, which `listen` prints and `connect` takes.
+//! Invitations, `ID#SECRET`: `listen` prints one, and `connect` takes it.
 //!
-//! The secret is an Ed25519 key that is made for this one purpose. The listener admits the id of that key, as if `--from`
-//! had named it, and the peer connects under it. So the handshake proves the invitation and the secret is never sent.
+//! The secret is a new Ed25519 key. The listener admits its id as if `--from` had named it, and the peer connects with
+//! this key. So the handshake proves the invitation, and the secret is never sent.
 
 use std::fmt;
+use std::path::Path;
 
 use kad_core::{Key, Keypair, NodeId};
 use kad_node::identity;
 use zeroize::Zeroizing;
 
-use super::arguments::{ClientArgs, own_key};
+use super::arguments::own_key;
 use super::parse::parse_node_id;
 use super::reply::Failure;
 
-/// A peer to connect to: its id, alone or with the key pair that it admits.
+/// The id of a peer to connect to, and the key that it admits, if the id came in an invitation.
 #[derive(Debug, Clone)]
 pub(crate) struct Invitation {
     pub(crate) peer: NodeId,
     keypair: Option<Keypair>,
 }
 
-/// What was given as a peer. clap repeats what it refuses, and this may be most of a secret: so it refuses nothing.
+/// The peer argument. clap repeats invalid arguments in its errors, and this one may contain most of a secret. So it is
+/// checked later.
 pub(crate) type Given = Result<Invitation, String>;
 
 pub(crate) fn parse(text: &str) -> Result<Given, std::convert::Infallible> {
@@ -35,7 +37,7 @@ fn read(text: &str) -> Given {
     let keypair = secret.map(|secret| {
         let secret: Key = secret
             .parse()
-            .map_err(|_| "the secret of this invitation is not whole: 64 hexadecimal digits follow the #")?;
+            .map_err(|_| "the invitation is incomplete: 64 hexadecimal digits must follow the #")?;
         Ok::<_, String>(Keypair::from_secret(&Zeroizing::new(secret.to_bytes())))
     });
     Ok(Invitation {
@@ -45,7 +47,7 @@ fn read(text: &str) -> Given {
 }
 
 impl Invitation {
-    /// Invites to this node.
+    /// A new invitation to this node.
     pub(crate) fn new(node: NodeId) -> Result<Self, Failure> {
         let keypair = identity::generate(0).map_err(|error| Failure::usage(error.to_string()))?;
         Ok(Self {
@@ -54,24 +56,24 @@ impl Invitation {
         })
     }
 
-    /// The id under which the invited peer connects.
+    /// The id of the invited peer.
     pub(crate) fn invited(&self) -> Option<NodeId> {
         self.keypair.as_ref().map(Keypair::node_id)
     }
 
-    /// Under which key to connect: that of the invitation, or else that of the command.
-    pub(crate) fn keypair(&self, client: &ClientArgs) -> Result<Keypair, Failure> {
-        match (&self.keypair, &client.key) {
+    /// The key to connect with: that of the invitation, or else that of the command.
+    pub(crate) fn keypair(&self, own: Option<&Path>) -> Result<Keypair, Failure> {
+        match (&self.keypair, own) {
             (Some(_), Some(_)) => Err(Failure::usage(
-                "an invitation has a key of its own; leave out --key, or give the id alone, without # and what follows",
+                "an invitation contains a key; remove --identity, or give only the id before the #",
             )),
             (Some(keypair), None) => Ok(keypair.clone()),
-            (None, key) => own_key(key.as_deref()),
+            (None, own) => own_key(own),
         }
     }
 }
 
-/// With the secret.
+/// This reveals the secret.
 impl fmt::Display for Invitation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.peer)?;
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invitation_comes_back_from_its_text_and_an_id_is_one_without_a_secret() {
+    fn an_invitation_is_read_as_it_was_printed_and_an_id_alone_has_no_secret() {
         let peer = Keypair::from_secret(&[7; 32]).node_id();
         let made = Invitation::new(peer).unwrap();
         let read_again = read(&made.to_string()).unwrap();
@@ -97,12 +99,12 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_invitation_is_refused_without_repeating_its_secret() {
+    fn the_error_for_an_incomplete_invitation_does_not_repeat_its_secret() {
         let whole = Invitation::new(Keypair::from_secret(&[7; 32]).node_id())
             .unwrap()
             .to_string();
         let cut = &whole[..whole.len() - 1];
         let why = read(cut).unwrap_err();
-        assert!(!why.contains(&cut[65..]) && why.contains("not whole"), "{why}");
+        assert!(!why.contains(&cut[65..]) && why.contains("incomplete"), "{why}");
     }
 }

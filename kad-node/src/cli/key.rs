@@ -1,4 +1,4 @@
-//! `key new` and `key show`: identities on disk. The secret is never printed.
+//! `key new` and `key show`. The secret is never printed.
 
 use std::path::{Path, PathBuf};
 
@@ -10,24 +10,23 @@ use serde_json::json;
 use super::arguments::read_key;
 use super::reply::{Answer, Failure};
 
-/// The name that a key file has unless another one is given.
 const DEFAULT_FILE: &str = "kad.key";
 
-/// More bits than this take a machine more than a day: 2^32 tries of 12 µs.
+/// 2^32 tries of 12 µs take more than half a day.
 const MAX_PUZZLE_BITS: i64 = 32;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make a new Ed25519 key; a file that exists is never overwritten
+    /// Make a key file (Ed25519); existing files are never overwritten
     #[command(
         after_help = "Examples:\n  kad-node key new\n  kad-node key new --out owner.key\n  \
                             kad-node key new --out server.key --puzzle-bits 16"
     )]
     New {
-        /// Where to write it, readable by you only
+        /// File to write; only its owner can read it
         #[arg(long, value_name = "FILE", default_value = DEFAULT_FILE)]
         out: PathBuf,
-        /// Solve the puzzle that the network asks of servers: 2^N tries of about 12 microseconds
+        /// Solve the puzzle that a network requires of servers: 2^N tries of about 12 microseconds
         #[arg(long, value_name = "N", default_value_t = 0,
               value_parser = clap::value_parser!(u32).range(0..=MAX_PUZZLE_BITS))]
         puzzle_bits: u32,
@@ -44,7 +43,7 @@ pub(crate) enum Command {
 pub(crate) fn execute(command: Command) -> Result<Answer, Failure> {
     match command {
         Command::New { out, puzzle_bits } => {
-            // Looked at twice, so that nobody solves a puzzle for nothing.
+            // Checked before the puzzle, which may take hours.
             if out.symlink_metadata().is_ok() {
                 return Err(refused(&identity::KeyFileError::Exists { path: out }));
             }

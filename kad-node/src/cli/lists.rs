@@ -1,79 +1,103 @@
-//! Lists: what a command is given line by line, and one line of output for each.
+//! Lists: input with one file or key on each line, and output with one line for each.
 //!
-//! A list is read whole, and every line is checked before the first request is sent. Names of files are bytes, as the
-//! system has them, not text. A name that is not printable, or begins with white space, is written as `sha256sum` writes
-//! line breaks: the line begins with a backslash, and escapes follow ([`Untrusted`]).
+//! A list is read and checked before the first request. File names are bytes, not text. If a name is not printable or
+//! begins with white space, the line begins with a backslash and has escapes ([`Untrusted`]), as in the output of
+//! `sha256sum`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use clap::Args;
 use kad_core::Key;
-use kad_node::file::Reference;
+use kad_node::files::{Reference, ReferenceError};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+use super::parse::parse_key;
 use super::progress::Progress;
 use super::reply::{self, Answer, Failure};
 use super::streams::Source;
 use super::untrusted::{Untrusted, unescape};
 
-/// The most bytes of a list: half a million names of files, or close to a million keys.
+/// Limit on a list in bytes: half a million file names, or almost a million keys.
 const MAX_LIST: usize = 64 << 20;
 
-/// A line that says something, and which it is, from 1.
+/// One or more keys.
+#[derive(Debug, Args)]
+pub(crate) struct KeysArgs {
+    /// Keys, as 'kad-node put' prints them
+    #[arg(value_name = "KEY", value_parser = parse_key, required_unless_present = "list")]
+    keys: Vec<Key>,
+    /// Read the keys from the lines of a file, such as the output of 'kad-node put'; - is standard input
+    #[arg(long, value_name = "FILE|-", conflicts_with = "keys")]
+    list: Option<PathBuf>,
+}
+
+impl KeysArgs {
+    pub(crate) async fn read(self) -> Result<Vec<Key>, Failure> {
+        let Some(list) = &self.list else {
+            return Ok(self.keys);
+        };
+        let lines = read(list, key).await?;
+        Ok(lines.into_iter().map(|line| line.item).collect())
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Line<T> {
+    /// Counted from 1.
     pub(crate) number: usize,
     pub(crate) item: T,
 }
 
-/// What a line of a list of files to fetch says.
+/// A line of a list of files to fetch.
 #[derive(Debug)]
 pub(crate) struct Wanted {
     pub(crate) file: Reference,
-    /// Where it goes, below the directory.
+    /// Relative to the output directory.
     pub(crate) path: PathBuf,
 }
 
-/// What some editors write at the beginning of a file.
+/// Some editors write it at the beginning of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads a list, or standard input for `-`. Empty lines are skipped.
+/// Reads a list, without its empty lines.
 ///
 /// # Errors
-/// Which line is wrong, and why, or that the list cannot be read or is empty.
+/// If the list cannot be read or is empty, or with the number of the first invalid line.
 pub(crate) async fn read<T>(
     path: &Path,
     mut item: impl FnMut(&[u8]) -> Result<T, String>,
 ) -> Result<Vec<Line<T>>, Failure> {
     let mut source = Source::open(path).await?;
-    // It may have secrets.
+    // A list of keys may contain secrets.
     let bytes = Zeroizing::new(source.read_all(MAX_LIST).await?);
     let name = match path == Path::new("-") {
         true => "standard input".to_owned(),
         false => path.display().to_string(),
     };
-    let wrong = |number: usize, why: &str| {
-        Failure::usage(format!("line {number} of {name}: {why}; nothing was done"))
-    };
     let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
     let mut lines = Vec::new();
     for (line, number) in bytes.split(|byte| *byte == b'\n').zip(1..) {
         if !line.trim_ascii().is_empty() {
-            let item = item(line).map_err(|why| wrong(number, &why))?;
+            let item = item(line).map_err(|why| invalid(&name, number, &why))?;
             lines.push(Line { number, item });
         }
     }
     match lines.is_empty() {
-        true => Err(Failure::usage(format!("{name} has no line that says anything"))),
+        true => Err(Failure::usage(format!("{name} is empty"))),
         false => Ok(lines),
     }
 }
 
-/// The file that a whole line names, as `find` prints it. A carriage return at the end is part of the name only if there
-/// is such a file: macOS has `Icon\r`.
+fn invalid(list: &str, number: usize, why: &str) -> Failure {
+    Failure::usage(format!("line {number} of {list}: {why}; nothing was done"))
+}
+
+/// The file name of a whole line, as `find` prints it. A carriage return at the end belongs to the name only if such a
+/// file exists: macOS has files named `Icon\r`.
 pub(crate) fn name(line: &[u8]) -> PathBuf {
     let path = Path::new(OsStr::from_bytes(line));
     match line.strip_suffix(b"\r") {
@@ -82,19 +106,19 @@ pub(crate) fn name(line: &[u8]) -> PathBuf {
     }
 }
 
-/// The key that a line begins with. A name after it is for people.
+/// The key at the beginning of a line. A name may follow.
 pub(crate) fn key(line: &[u8]) -> Result<Key, String> {
     let (reference, _) = split(line)?;
-    super::parse::parse_key(reference)
+    parse_key(reference)
 }
 
-/// The file that a line begins with, and what to call it: the rest of the line, or else its key.
+/// The file at the beginning of a line, and its name: the rest of the line, or else the key.
 pub(crate) fn wanted(line: &[u8]) -> Result<Wanted, String> {
     let (reference, name) = split(line)?;
-    // The text may be most of a secret, and the error does not repeat it.
+    // The error does not repeat the text, which may be most of a secret.
     let file: Reference = reference
         .parse()
-        .map_err(|error: kad_node::file::ReferenceError| error.to_string())?;
+        .map_err(|error: ReferenceError| error.to_string())?;
     let path = match name.as_os_str().is_empty() {
         true => PathBuf::from(file.key.to_string()),
         false => inside(&name)?,
@@ -102,7 +126,7 @@ pub(crate) fn wanted(line: &[u8]) -> Result<Wanted, String> {
     Ok(Wanted { file, path })
 }
 
-/// The line of a file in a list: what [`wanted`] reads, and [`key`].
+/// A line that [`wanted`] and [`key`] read.
 pub(crate) fn line(reference: &str, name: &Path) -> String {
     let name = Untrusted(name.as_os_str().as_bytes());
     match name.is_printable() && !name.0.first().is_some_and(u8::is_ascii_whitespace) {
@@ -111,22 +135,19 @@ pub(crate) fn line(reference: &str, name: &Path) -> String {
     }
 }
 
-/// No two lines may be written to one place.
-pub(crate) fn all_apart(name: &Path, lines: &[Line<Wanted>]) -> Result<(), Failure> {
-    let mut places: BTreeMap<&Path, usize> = BTreeMap::new();
+/// Fails if two lines have the same path.
+pub(crate) fn check_paths(list: &Path, lines: &[Line<Wanted>]) -> Result<(), Failure> {
+    let mut paths: BTreeMap<&Path, usize> = BTreeMap::new();
     for Line { number, item } in lines {
-        if let Some(earlier) = places.insert(&item.path, *number) {
-            return Err(Failure::usage(format!(
-                "line {number} of {} names the same place as line {earlier}, {}; nothing was done",
-                name.display(),
-                item.path.display()
-            )));
+        if let Some(earlier) = paths.insert(&item.path, *number) {
+            let why = format!("it has the same path as line {earlier}, {}", item.path.display());
+            return Err(invalid(&list.display().to_string(), *number, &why));
         }
     }
     Ok(())
 }
 
-/// A reference, and the name after it.
+/// The reference of a line, and the name after it.
 fn split(line: &[u8]) -> Result<(&str, PathBuf), String> {
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let (escaped, line) = match line.strip_prefix(b"\\") {
@@ -137,14 +158,15 @@ fn split(line: &[u8]) -> Result<(&str, PathBuf), String> {
     let (reference, rest) = line.split_at(end.unwrap_or(line.len()));
     let reference = std::str::from_utf8(reference).map_err(|_| "it does not begin with a key")?;
     let name = match escaped {
-        true => unescape(rest.strip_prefix(b"  ").unwrap_or(rest))
-            .ok_or("it has a backslash that is followed by neither n, r nor \\")?,
+        true => {
+            unescape(rest.strip_prefix(b"  ").unwrap_or(rest)).ok_or("it has an invalid escape sequence")?
+        }
         false => rest.trim_ascii_start().to_owned(),
     };
     Ok((reference, PathBuf::from(OsStr::from_bytes(&name))))
 }
 
-/// A place below the directory: without the root and without what `..` leaves, as `tar` does it.
+/// A path below the output directory: without the root, and without everything up to the last `..`, as in `tar`.
 fn inside(name: &Path) -> Result<PathBuf, String> {
     let mut path = PathBuf::new();
     for part in name.components() {
@@ -160,55 +182,46 @@ fn inside(name: &Path) -> Result<PathBuf, String> {
     }
 }
 
-/// What is told of each of many, as it becomes known.
-pub(crate) struct Ledger {
-    json: bool,
+/// Reports the items of a command one by one, and counts them.
+pub(crate) struct ItemReporter {
     progress: Progress,
     total: usize,
     done: usize,
     failed: usize,
-    /// Only what could not be done is told.
-    is_hushed: bool,
+    only_failures: bool,
 }
 
-impl Ledger {
-    pub(crate) fn new(what: &'static str, total: usize, json: bool) -> Self {
-        let progress = Progress::items(what, total, json);
+impl ItemReporter {
+    pub(crate) fn new(what: &'static str, total: usize) -> Self {
+        let progress = Progress::items(what, total);
         Self {
-            json,
             progress,
             total,
             done: 0,
             failed: 0,
-            is_hushed: false,
+            only_failures: false,
         }
     }
 
-    /// The same for what was told of before: only what could not be done is told.
-    pub(crate) fn hushed(what: &'static str, total: usize, json: bool) -> Self {
+    /// A ledger for items that were reported before.
+    pub(crate) fn of_failures(what: &'static str, total: usize) -> Self {
         Self {
-            is_hushed: true,
-            ..Self::new(what, total, json)
+            only_failures: true,
+            ..Self::new(what, total)
         }
     }
 
-    /// One is done: a line, or an object.
     pub(crate) fn good(&mut self, fields: &Value, text: impl AsRef<[u8]>) {
-        if !self.is_hushed {
-            let json = self.json;
-            self.progress.aside(|| match json {
-                true => reply::line(fields.to_string()),
-                false => reply::line(text),
-            });
+        if !self.only_failures {
+            self.progress.aside(|| reply::item(fields, text));
         }
         self.count();
     }
 
-    /// One could not be done. People read of it beside the output, so that this is a list of what is.
+    /// Text goes to standard error, so that standard output is a list of the items that succeeded.
     pub(crate) fn bad(&mut self, mut fields: Value, name: &str, why: &Failure) {
         fields["error"] = why.sentence().into();
-        let json = self.json;
-        self.progress.aside(|| match json {
+        self.progress.aside(|| match reply::is_json() {
             true => reply::line(fields.to_string()),
             false => reply::aside(&format!("{name}: {}", why.sentence())),
         });
@@ -221,7 +234,7 @@ impl Ledger {
         self.progress.count(self.done, self.total);
     }
 
-    /// The end: what all of it came to. `what` is the plural, `verb` what was to be done with them.
+    /// The summary. `what` is a plural noun, such as "files", and `verb` a participle, such as "stored".
     pub(crate) fn end(self, mut fields: Value, what: &str, verb: &str) -> Result<Answer, Failure> {
         drop(self.progress);
         match self.failed {
@@ -230,7 +243,7 @@ impl Ledger {
                 Ok(Answer::new(fields, String::new()))
             }
             failed => Err(Failure::negative(format!(
-                "{failed} of {} {what} could not be {verb}; what was told of each says why, so give these once more",
+                "{failed} of {} {what} could not be {verb}, for the reasons above; try again with these",
                 self.total
             ))),
         }
@@ -262,9 +275,8 @@ mod tests {
         assert!(wanted(format!("\\{key}  a\\b").as_bytes()).is_err());
     }
 
-    /// `put` writes what `get --list` reads, whatever bytes a name has.
     #[tokio::test]
-    async fn every_name_of_a_file_survives_a_list() {
+    async fn every_file_name_survives_a_list() {
         let names: [&[u8]; 13] = [
             b"\x1b]0;title\x07\x9b2J",
             b"notes.txt",
@@ -286,7 +298,7 @@ mod tests {
         let lines = names.map(|name| line(&key, Path::new(OsStr::from_bytes(name))));
         std::fs::write(&list, lines.join("\n")).unwrap();
         let wanted = read(&list, wanted).await.unwrap();
-        all_apart(&list, &wanted).unwrap();
+        check_paths(&list, &wanted).unwrap();
         let back: Vec<_> = wanted
             .iter()
             .map(|line| line.item.path.as_os_str().as_bytes())
@@ -295,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_carriage_return_ends_a_line_unless_a_file_is_named_so() {
+    async fn a_carriage_return_ends_a_line_unless_a_file_has_that_name() {
         let dir = tempfile::tempdir().unwrap();
         let names = ["Icon\r", "notes.txt"].map(|name| dir.path().join(name));
         names.iter().for_each(|name| std::fs::write(name, "").unwrap());
@@ -307,7 +319,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mistake_is_told_with_its_line_and_the_name_of_the_list() {
+    async fn errors_name_the_list_and_the_line() {
         let dir = tempfile::tempdir().unwrap();
         let list = dir.path().join("list");
         let key = "ab".repeat(32);
@@ -321,7 +333,7 @@ mod tests {
         std::fs::write(&list, format!("\n{key}\r\n{key} a\n{key} ./a")).unwrap();
         assert_eq!(read(&list, super::key).await.unwrap().len(), 3);
         let lines = read(&list, wanted).await.unwrap();
-        let sentence = all_apart(&list, &lines).unwrap_err();
+        let sentence = check_paths(&list, &lines).unwrap_err();
         assert!(sentence.sentence().contains("line 4") && sentence.sentence().contains("line 3"));
         std::fs::write(&list, " \n\n").unwrap();
         assert!(
@@ -329,7 +341,7 @@ mod tests {
                 .await
                 .unwrap_err()
                 .sentence()
-                .contains("no line")
+                .contains("is empty")
         );
         std::fs::write(&list, [0xff, b'\n']).unwrap();
         let sentence = read(&list, wanted).await.unwrap_err();

@@ -1,43 +1,51 @@
-//! `put-mutable`, `get-mutable`, `delete-mutable`: records that belong to a key and change.
+//! `put-mutable`, `get-mutable` and `delete-mutable`: signed records that their owner can update (BEP 44).
 //!
-//! The key file signs and nothing else. The client itself is somebody new every time, so that it does not meet a node
-//! that runs under the same key.
+//! The key file only signs. The client has an identity of its own, since a node may be running with the key file.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use kad_core::{Keypair, MAX_SALT, PublicKey};
-use kad_node::{MutableOptions, PutOptions};
+use kad_net::quic::QuicAddress;
+use kad_node::{MutableOptions, PutOptions, Stored};
 use serde_json::json;
 
-use super::arguments::{ClientArgs, NetworkArgs, StoreArgs, signing_key};
+use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
-use super::parse::{date, parse_public_key};
-use super::reply::{Answer, Failure};
-use super::streams::Source;
-use super::values::{open_sink, stored_json, stored_text, written};
+use super::parse::{parse_public_key, parse_short};
+use super::reply::{Answer, Failure, with_expiry};
+use super::stored::{stored_json, stored_text};
+use super::streams::{Sink, Source};
+use super::transfer::written;
 
-/// Whose record, and which one.
+/// A record to write.
 #[derive(Debug, Args)]
 struct OwnArgs {
-    /// The key file of the owner
-    #[arg(long, value_name = "FILE")]
-    key: Option<PathBuf>,
-    /// Which record of this owner: a name of at most 64 bytes
+    #[command(flatten)]
+    signer: SignerArgs,
+    /// Name of the record, at most 64 bytes
     #[arg(long, value_name = "NAME", value_parser = parse_salt)]
     salt: String,
+    /// Write only if this is the current version; 0 if there is none
+    #[arg(long, value_name = "N")]
+    expected: Option<u64>,
     #[command(flatten)]
-    network: NetworkArgs,
+    client: ClientArgs,
 }
 
-pub(crate) fn parse_salt(text: &str) -> Result<String, String> {
-    match text.len() > MAX_SALT {
-        true => Err(format!(
-            "it has {} bytes, and {MAX_SALT} are the most",
-            text.len()
-        )),
-        false => Ok(text.to_owned()),
-    }
+/// A record to read.
+#[derive(Debug, Args)]
+pub(crate) struct RecordArgs {
+    /// Public key of the owner, as 'kad-node key show' prints it
+    #[arg(value_parser = parse_public_key)]
+    pub(crate) public_key: PublicKey,
+    /// Name of the record
+    #[arg(long, value_name = "NAME", value_parser = parse_salt)]
+    pub(crate) salt: String,
+}
+
+fn parse_salt(text: &str) -> Result<String, String> {
+    parse_short(text, MAX_SALT)
 }
 
 #[derive(Debug, Args)]
@@ -46,33 +54,30 @@ pub(crate) fn parse_salt(text: &str) -> Result<String, String> {
                   echo hello | kad-node put-mutable --key owner.key --salt status --expected 3 --bootstrap 192.0.2.7:4000 -"
 )]
 pub(crate) struct PutArgs {
-    /// The new value; - is standard input
+    /// File with the new value; - is standard input
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
     #[command(flatten)]
     own: OwnArgs,
-    /// The version to write [default: one more than the newest]
+    /// Version to write [default: one more than the latest]
     #[arg(long, value_name = "N")]
     seq: Option<u64>,
-    /// Write only where this is the version held, 0 for none
-    #[arg(long, value_name = "N")]
-    expected: Option<u64>,
     #[command(flatten)]
     store: StoreArgs,
 }
 
-pub(crate) async fn put(args: PutArgs, json: bool) -> Result<Answer, Failure> {
-    let owner = signing_key(args.own.key.as_ref())?;
-    let mut source = Source::open(&args.file).await?;
+pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
+    let PutArgs { own, file, .. } = args;
+    let owner = own.signer.keypair()?;
+    let mut source = Source::open(&file).await?;
     let mut options = MutableOptions::default();
     options.put = args.store.options();
     options.seq = args.seq;
-    options.expected = args.expected;
-    let OwnArgs { salt, network, .. } = args.own;
-    with_node(&network, None, json, async move |node| {
+    options.expected = own.expected;
+    with_node(&own.client, async |node| {
         let value = source.read_all(node.rules().max_value).await?;
-        let stored = node.put_mutable(&owner, salt.as_bytes(), &value, options).await?;
-        Ok(told(&owner, &salt, &stored))
+        let stored = node.put_mutable(&owner, own.salt.as_bytes(), &value, options);
+        Ok(answer(&owner, &own.salt, &stored.await?))
     })
     .await
 }
@@ -84,40 +89,31 @@ pub(crate) async fn put(args: PutArgs, json: bool) -> Result<Answer, Failure> {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     own: OwnArgs,
-    /// Delete only where this is the version held
-    #[arg(long, value_name = "N")]
-    expected: Option<u64>,
-    /// How many nodes must acknowledge
+    /// Number of nodes that must acknowledge
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=32))]
     quorum: u16,
 }
 
-pub(crate) async fn delete(args: DeleteArgs, json: bool) -> Result<Answer, Failure> {
-    let owner = signing_key(args.own.key.as_ref())?;
+pub(crate) async fn delete(args: DeleteArgs) -> Result<Answer, Failure> {
+    let DeleteArgs { own, quorum } = args;
+    let owner = own.signer.keypair()?;
     let mut options = MutableOptions::default();
-    options.put = PutOptions::default()
-        .quorum(usize::from(args.quorum))
-        .settle(true);
-    options.expected = args.expected;
-    let OwnArgs { salt, network, .. } = args.own;
-    with_node(&network, None, json, async move |node| {
-        let stored = node.delete_mutable(&owner, salt.as_bytes(), options).await?;
-        Ok(told(&owner, &salt, &stored))
+    options.put = PutOptions::default().quorum(usize::from(quorum)).settle(true);
+    options.expected = own.expected;
+    with_node(&own.client, async |node| {
+        let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options);
+        Ok(answer(&owner, &own.salt, &stored.await?))
     })
     .await
 }
 
-fn told(owner: &Keypair, salt: &str, stored: &kad_node::Stored<kad_net::quic::QuicAddress>) -> Answer {
+fn answer(owner: &Keypair, salt: &str, stored: &Stored<QuicAddress>) -> Answer {
+    let (owner, seq) = (owner.public(), stored.seq);
     let mut fields = stored_json(stored);
-    fields["owner"] = json!(owner.public().to_string());
+    fields["owner"] = json!(owner.to_string());
     fields["salt"] = json!(salt);
-    fields["seq"] = json!(stored.seq);
-    let text = format!(
-        "owner   {}\nversion {}\n{}",
-        owner.public(),
-        stored.seq,
-        stored_text(stored)
-    );
+    fields["seq"] = json!(seq);
+    let text = format!("owner    {owner}\nversion  {seq}\n{}", stored_text(stored));
     Answer::new(fields, text)
 }
 
@@ -126,47 +122,41 @@ fn told(owner: &Keypair, salt: &str, stored: &kad_node::Stored<kad_net::quic::Qu
     after_help = "Example:\n  kad-node get-mutable PUBLIC_KEY --salt profile --bootstrap 192.0.2.7:4000"
 )]
 pub(crate) struct GetArgs {
-    /// The owner's public key: 64 hexadecimal digits
-    #[arg(value_parser = parse_public_key)]
-    public_key: PublicKey,
-    /// Which record of this owner
-    #[arg(long, value_name = "NAME", value_parser = parse_salt)]
-    salt: String,
-    /// Where to write it [default: standard output]
+    #[command(flatten)]
+    record: RecordArgs,
+    /// File to write [default: standard output]
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn get(args: GetArgs, json: bool) -> Result<Answer, Failure> {
-    let GetArgs {
+pub(crate) async fn get(args: GetArgs) -> Result<Answer, Failure> {
+    let RecordArgs {
         public_key: owner,
         salt,
-        output,
-        client,
-    } = args;
-    let mut sink = open_sink(output.as_ref(), json).await?;
-    with_node(&client.network, client.key.as_deref(), json, async move |node| {
+    } = args.record;
+    let (client, output) = (&args.client, args.output.as_deref());
+    let mut sink = Sink::open(output)?;
+    with_node(client, async |node| {
         let Some(found) = node.get_mutable(&owner, salt.as_bytes()).await? else {
             return Err(Failure::negative(format!(
-                "{owner} has no record under {salt:?}; it may have expired, been deleted, or never have been there; if \
-                 this is a node id, give the public key, which 'kad-node key show' prints beside it"
+                "{owner} has no record {salt:?}, or it has expired; if this is a node id, give the public key, which \
+                 'kad-node key show' prints beside it"
             )));
         };
         sink.write(&found.value).await?;
-        sink.keep().await?;
+        sink.finish().await?;
         let fields = json!({
             "owner": owner.to_string(),
             "salt": salt,
             "seq": found.seq,
             "bytes": found.value.len(),
             "holders": found.holders,
-            "output": output.as_ref().map(|path| path.display().to_string()),
-            "expires": date(found.expires),
-            "expires_unix": found.expires.as_secs(),
+            "output": output.map(|path| path.display().to_string()),
         });
-        Ok(Answer::new(fields, written(output.as_ref(), found.value.len() as u64)))
+        let text = written(output, found.value.len() as u64);
+        Ok(Answer::new(with_expiry(fields, found.expires), text))
     })
     .await
 }

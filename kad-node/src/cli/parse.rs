@@ -1,53 +1,57 @@
-//! Text that people write and read: durations, keys, dates.
+//! Reads arguments, and formats dates and durations.
 
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kad_core::{Key, NodeId, PublicKey, UnixTime};
 
-/// Where to listen.
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
         let port = text.trim_start_matches(':').parse().unwrap_or(4000_u16);
-        format!("give an address and a port, such as 0.0.0.0:{port} for all IPv4 addresses of this machine")
+        format!("give an address and a port, such as 0.0.0.0:{port} for all IPv4 addresses of this machine, or 127.0.0.1:{port} for this machine alone")
     })
 }
 
-/// A span of at least a second, which is how finely lives are told.
-pub(crate) fn parse_span(text: &str) -> Result<Duration, String> {
-    let span = humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
-    match span < Duration::from_secs(1) {
-        true => Err("a second is the least".to_owned()),
-        false => Ok(span),
+/// A duration of at least one second, the resolution of lifetimes.
+pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
+    match duration < Duration::from_secs(1) {
+        true => Err("the shortest duration is 1s".to_owned()),
+        false => Ok(duration),
     }
 }
 
-/// 64 hexadecimal digits that name what is stored. The secret of an encrypted file, behind a #, is nobody's business
-/// here.
+/// A text of at most `most` bytes.
+pub(crate) fn parse_short(text: &str, most: usize) -> Result<String, String> {
+    match text.len() > most {
+        true => Err(format!("it has {} bytes, and the limit is {most}", text.len())),
+        false => Ok(text.to_owned()),
+    }
+}
+
+/// The key of a record or file. The secret of an encrypted file, after a #, is ignored.
 pub(crate) fn parse_key(text: &str) -> Result<Key, String> {
     let key = text.split_once('#').map_or(text, |(key, _)| key);
     key.parse().map_err(|e| format!("{e}, as 'kad-node put' prints"))
 }
 
-/// 64 hexadecimal digits that name a node.
 pub(crate) fn parse_node_id(text: &str) -> Result<NodeId, String> {
     text.parse()
         .map_err(|e| format!("{e}, as 'kad-node key show' prints for an id"))
 }
 
-/// 64 hexadecimal digits that name an owner.
 pub(crate) fn parse_public_key(text: &str) -> Result<PublicKey, String> {
     text.parse()
         .map_err(|e| format!("{e}, as 'kad-node key show' prints for a public key"))
 }
 
-/// What this machine's wall clock says.
+/// The wall clock of this machine.
 pub(crate) fn now() -> UnixTime {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     UnixTime::from_secs(since.as_secs())
 }
 
-/// RFC 3339 in UTC. Times beyond the year 9999, which no network allows, are told as seconds.
+/// A date in UTC as in RFC 3339, or seconds after the year 9999, which humantime cannot format.
 pub(crate) fn date(time: UnixTime) -> String {
     /// The last second of the year 9999.
     const LAST: u64 = 253_402_300_799;
@@ -60,11 +64,25 @@ pub(crate) fn date(time: UnixTime) -> String {
     }
 }
 
-/// A date for people: when, and how far away that is.
+/// A date in UTC, and the time until then.
 pub(crate) fn until(time: UnixTime) -> String {
     let left = Duration::from_secs(time.secs_since(now()));
     let date = date(time).replace('T', " ").replace('Z', " UTC");
     format!("{date} (in {})", humantime::format_duration(left))
+}
+
+/// Milliseconds, rounded to microseconds.
+pub(crate) fn millis(time: Duration) -> f64 {
+    round(time.as_secs_f64() * 1e3)
+}
+
+/// A number rounded to three decimals.
+pub(crate) fn round(value: f64) -> f64 {
+    (value * 1e3).round() / 1e3
+}
+
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -72,12 +90,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_are_read_as_people_write_them() {
+    fn durations_have_a_number_and_a_unit() {
         for (text, secs) in [("90s", 90), ("10m", 600), ("24h", 86_400), ("7d", 604_800)] {
-            assert_eq!(parse_span(text), Ok(Duration::from_secs(secs)));
+            assert_eq!(parse_duration(text), Ok(Duration::from_secs(secs)));
         }
         for text in ["", "24", "0s", "10ms", "-1h", "soon"] {
-            assert!(parse_span(text).is_err(), "{text}");
+            assert!(parse_duration(text).is_err(), "{text}");
         }
     }
 
@@ -89,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_told_in_utc_and_never_panic() {
+    fn dates_are_in_utc_and_never_panic() {
         assert_eq!(date(UnixTime::from_secs(1_000_000_000)), "2001-09-09T01:46:40Z");
         assert!(date(UnixTime::from_secs(u64::MAX)).contains("seconds"));
     }

@@ -1,4 +1,4 @@
-//! Which paths a connection took, told while it lasts and at its end.
+//! Reports the paths of a connection while it lasts, and at its end.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,14 +10,16 @@ use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::reply::aside;
+use super::parse::millis;
+use super::reply::notice;
 
-/// Changes of path that are listed at the end; a connection that has more has other worries.
+/// Paths in the report; further ones are only counted.
 const MAX_LISTED: usize = 256;
 
-/// A path, or that there is none.
+/// The path at some time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Way {
+    /// `None` if there was no path.
     kind: Option<PathKind>,
     remote: Option<SocketAddr>,
     relay: Option<NodeId>,
@@ -42,7 +44,7 @@ impl Way {
         self.kind.is_some_and(|kind| kind != PathKind::Relayed)
     }
 
-    /// A line for a person; `connected` is for the first path, with the time that it took.
+    /// A line of text. `connected`: for the first path, the time that it took.
     fn line(&self, connected: Option<Duration>) -> String {
         let Some(kind) = self.kind else {
             return "the path is lost; looking for another one".to_owned();
@@ -94,17 +96,13 @@ fn name(kind: PathKind) -> &'static str {
     }
 }
 
-fn millis(span: Duration) -> f64 {
-    span.as_secs_f64() * 1e3
-}
-
-/// What is known of a connection, from when it was asked for.
+/// Figures of a connection. Times are counted from the attempt to connect.
 #[derive(Debug, Default)]
 struct Record {
-    /// When it was known where the peer is, of whoever asked for the connection.
+    /// When the addresses of the peer were found, at the connecting end.
     found: Option<Duration>,
     ways: Vec<(Duration, Way)>,
-    /// The one in use, listed or not.
+    /// The path in use.
     last: Option<Way>,
     unlisted: usize,
     connected: Option<Duration>,
@@ -114,57 +112,48 @@ struct Record {
     received: u64,
 }
 
-/// Follows a connection, and those that take its place; ends with the handle, not with the connection.
+/// Follows a connection, and the ones that replace it, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Journal {
+pub(crate) struct PathLog {
     began: Instant,
-    /// Whether nobody is to be told of a path when it comes.
-    quiet: bool,
     record: Arc<Mutex<Record>>,
     follower: Mutex<JoinHandle<()>>,
 }
 
-impl Journal {
-    /// Tells of every path on standard error, unless nobody wants to read it. `began` is when the connection was asked
-    /// for, `found` after what time it was known where the peer is.
-    pub(crate) fn follow(
-        connection: &Connection,
-        began: Instant,
-        found: Option<Duration>,
-        quiet: bool,
-    ) -> Self {
+impl PathLog {
+    /// Records every path, and prints it to standard error. `began`: when the attempt to connect began.
+    /// `found`: the time until the addresses of the peer were found.
+    pub(crate) fn follow(connection: &Connection, began: Instant, found: Option<Duration>) -> Self {
         let record = Arc::new(Mutex::new(Record {
             found,
             ..Record::default()
         }));
-        let follower = tokio::spawn(follow(connection.path(), record.clone(), began, quiet));
+        let follower = tokio::spawn(follow(connection.path(), record.clone(), began));
         Self {
             began,
-            quiet,
             record,
             follower: Mutex::new(follower),
         }
     }
 
-    /// One that only counts.
+    /// A journal without a connection.
     #[cfg(test)]
     pub(crate) fn silent() -> Self {
         Self {
             began: Instant::now(),
-            quiet: true,
             record: Arc::default(),
             follower: Mutex::new(tokio::spawn(async {})),
         }
     }
 
-    /// Goes on with another connection to the same peer, after the one that was followed has ended.
+    /// Follows another connection to the same peer, after the last one has ended.
     pub(crate) fn turn_to(&self, connection: &Connection) {
         let mut follower = lock(&self.follower);
         follower.abort();
-        // What comes is a path of its own, even if it leads where the last one did.
+        // The first path of the new connection counts as another one, even with the same addresses.
         self.lock().last = None;
         let (record, path) = (self.record.clone(), connection.path());
-        *follower = tokio::spawn(follow(path, record, self.began, self.quiet));
+        *follower = tokio::spawn(follow(path, record, self.began));
     }
 
     pub(crate) fn sent(&self, length: usize) {
@@ -177,12 +166,11 @@ impl Journal {
         record.first_byte.get_or_insert_with(|| self.began.elapsed());
     }
 
-    /// Whether the peer has sent anything.
     pub(crate) fn has_received(&self) -> bool {
         self.lock().received > 0
     }
 
-    /// All of it, for the object at the end.
+    /// The fields of the final report.
     pub(crate) fn json(&self) -> Map<String, Value> {
         let record = self.lock();
         let paths: Vec<_> = record.ways.iter().map(|(at, way)| way.json(*at)).collect();
@@ -208,24 +196,17 @@ impl Journal {
     }
 }
 
-impl Drop for Journal {
+impl Drop for PathLog {
     fn drop(&mut self) {
         lock(&self.follower).abort();
     }
 }
 
-async fn follow(
-    mut path: watch::Receiver<PathReport>,
-    record: Arc<Mutex<Record>>,
-    began: Instant,
-    quiet: bool,
-) {
+async fn follow(mut path: watch::Receiver<PathReport>, record: Arc<Mutex<Record>>, began: Instant) {
     loop {
         let way = Way::from(&*path.borrow_and_update());
-        if let Some(line) = note(&mut lock(&record), way, began.elapsed())
-            && !quiet
-        {
-            aside(&line);
+        if let Some(line) = note(&mut lock(&record), way, began.elapsed()) {
+            notice(&line);
         }
         if path.changed().await.is_err() {
             return;
@@ -238,17 +219,17 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Takes down a path, and says what is to be told of it, if it is another one than before.
+/// Records a path. Returns a line of text if it differs from the last one.
 fn note(record: &mut Record, way: Way, at: Duration) -> Option<String> {
     let same = |last: &&mut Way| (last.kind, last.remote, last.relay) == (way.kind, way.remote, way.relay);
     if let Some(last) = record.last.as_mut().filter(same) {
-        // A relay that stays needs a reason.
+        // The reason why no direct path was found is worth a line.
         let news = way.kind == Some(PathKind::Relayed) && last.why != way.why;
         last.why = way.why.clone();
         return news.then(|| way.why.to_string());
     }
     if way.kind.is_none() && record.connected.is_none() {
-        return None; // Nothing is lost yet.
+        return None; // The connection has had no path yet.
     }
     let first = record.connected.is_none().then_some(at);
     record.connected.get_or_insert(at);
@@ -267,8 +248,8 @@ fn note(record: &mut Record, way: Way, at: Duration) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use kad_core::{Contact, Keypair, NetworkId, Parameters};
-    use kad_net::card::Card;
     use kad_net::nat::candidates::{Candidate, CandidateKind};
+    use kad_net::peer_record::PeerRecord;
     use kad_net::quic::{Listener, Protocol, QuicConfig, QuicLimits, QuicTransport};
     use kad_net::{Transport as _, WireAddress as _};
 
@@ -285,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn each_change_of_path_is_told_once() {
+    fn each_change_of_path_is_reported_once() {
         let mut record = Record::default();
         let relayed = way(Some(PathKind::Relayed), "203.0.113.1:4001", Some(1));
         let relay = relayed.relay.unwrap();
@@ -294,32 +275,32 @@ mod tests {
             kind: None,
             ..punched.clone()
         };
-        let mut told = |way: &Way, millis| note(&mut record, way.clone(), Duration::from_millis(millis));
-        assert_eq!(told(&lost, 1), None);
+        let mut line = |way: &Way, millis| note(&mut record, way.clone(), Duration::from_millis(millis));
+        assert_eq!(line(&lost, 1), None);
         assert_eq!(
-            told(&relayed, 92).unwrap(),
+            line(&relayed, 92).unwrap(),
             format!("connected through relay {relay} after 92 ms")
         );
-        assert_eq!(told(&relayed, 100), None);
+        assert_eq!(line(&relayed, 100), None);
         let stays = Way {
             why: "relayed: the NATs do not let it".into(),
             ..relayed.clone()
         };
-        assert_eq!(told(&stays, 200).unwrap(), "relayed: the NATs do not let it");
-        assert_eq!(told(&stays, 300), None);
+        assert_eq!(line(&stays, 200).unwrap(), "relayed: the NATs do not let it");
+        assert_eq!(line(&stays, 300), None);
         assert_eq!(
-            told(&punched, 400).unwrap(),
+            line(&punched, 400).unwrap(),
             "direct now: 203.0.113.11:4001, punched, 41 ms"
         );
-        assert!(told(&lost, 500).unwrap().contains("looking for another one"));
-        assert_eq!(told(&relayed, 600).unwrap(), format!("through relay {relay} now"));
+        assert!(line(&lost, 500).unwrap().contains("looking for another one"));
+        assert_eq!(line(&relayed, 600).unwrap(), format!("through relay {relay} now"));
         assert_eq!(record.connected, Some(Duration::from_millis(92)));
         assert_eq!(record.direct, Some(Duration::from_millis(400)));
         assert_eq!(record.ways.len(), 4);
     }
 
     #[test]
-    fn a_connection_that_begins_directly_says_how() {
+    fn a_connection_without_a_relay_reports_its_kind_of_path() {
         let mut record = Record::default();
         let direct = way(Some(PathKind::Lan), "192.168.1.7:4001", None);
         assert_eq!(
@@ -344,26 +325,26 @@ mod tests {
         .unwrap()
     }
 
-    /// A connection of both, as each of them has it.
+    /// Both ends of a connection.
     async fn connected(one: &QuicTransport, listener: &Listener, to: &QuicTransport) -> [Connection; 2] {
         let Contact { id, address } = to.local();
-        let card = Card {
+        let peer_record = PeerRecord {
             candidates: vec![Candidate {
                 address: address.sockets()[0],
                 kind: CandidateKind::Verified,
             }],
-            ..Card::default()
+            ..PeerRecord::default()
         };
-        let connecting = one.connect(id, &card, listener.protocol().clone());
+        let connecting = one.connect(id, &peer_record, listener.protocol().clone());
         let (ours, theirs) = tokio::join!(connecting, listener.accept());
         [ours.unwrap(), theirs.unwrap()]
     }
 
-    /// The kinds of the paths that are listed, once there are so many.
-    async fn kinds(journal: &Journal, count: usize) -> Vec<Option<PathKind>> {
+    /// The kinds of the recorded paths, once there are `count`.
+    async fn kinds(path_log: &PathLog, count: usize) -> Vec<Option<PathKind>> {
         let listed = async {
             loop {
-                let kinds: Vec<_> = journal.lock().ways.iter().map(|(_, way)| way.kind).collect();
+                let kinds: Vec<_> = path_log.lock().ways.iter().map(|(_, way)| way.kind).collect();
                 if kinds.len() >= count {
                     return kinds;
                 }
@@ -371,35 +352,40 @@ mod tests {
             }
         };
         let listed = tokio::time::timeout(Duration::from_secs(60), listed).await;
-        listed.unwrap_or_else(|_| panic!("{:?}", journal.lock().ways))
+        listed.unwrap_or_else(|_| panic!("{:?}", path_log.lock().ways))
     }
 
     #[tokio::test]
-    async fn a_journal_goes_on_with_the_connection_that_takes_the_place_of_one_that_has_ended() {
+    async fn a_journal_follows_the_connection_that_replaces_another() {
         let (one, other) = (node(1), node(2));
         let listener = other.listen(Protocol::new("test").unwrap()).unwrap();
         let [first, theirs] = connected(&one, &listener, &other).await;
-        let journal = Journal::follow(&first, Instant::now(), None, true);
-        assert_eq!(kinds(&journal, 1).await, [Some(PathKind::DirectV4)]);
-        // Nothing tells of paths any more once the peer is forgotten.
+        let path_log = PathLog::follow(&first, Instant::now(), None);
+        assert_eq!(kinds(&path_log, 1).await, [Some(PathKind::DirectV4)]);
+        // The channel closes once the connection has ended.
         let mut path = first.path();
         drop((first, theirs));
         while path.changed().await.is_ok() {}
 
         let [second, _theirs] = connected(&one, &listener, &other).await;
-        journal.turn_to(&second);
-        // The same place, and yet another path.
-        assert_eq!(kinds(&journal, 2).await[1], Some(PathKind::DirectV4));
+        path_log.turn_to(&second);
+        // The journal may have noted that the first connection lost its path.
+        let before = path_log.lock().ways.len();
+        // The same addresses, but another path.
+        assert_eq!(
+            kinds(&path_log, before + 1).await[before],
+            Some(PathKind::DirectV4)
+        );
         other.close().await;
         assert_eq!(
-            kinds(&journal, 3).await[2],
+            kinds(&path_log, before + 2).await[before + 1],
             None,
-            "it is the second one that is followed"
+            "the second connection is followed"
         );
     }
 
     #[test]
-    fn endless_changes_are_counted_and_not_kept() {
+    fn further_changes_of_path_are_only_counted() {
         let mut record = Record::default();
         for n in 0..1000_u32 {
             let remote = format!("203.0.113.{}:4001", n % 2);

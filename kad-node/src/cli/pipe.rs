@@ -1,4 +1,4 @@
-//! Bytes between a stream of a peer and something of this machine, each direction to its own end.
+//! Copies data between a stream of a peer and a local stream. Each direction ends by itself.
 
 pub(crate) mod confirmed;
 
@@ -14,10 +14,10 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::confirmed::{REASON_WITHIN, Streams};
-use super::paths::Journal;
+use super::paths::PathLog;
 use super::reply::Failure;
 
-/// What is read at once: some milliseconds of a fast line.
+/// Size of a read in bytes.
 const BUFFER: usize = 64 * 1024;
 
 /// Which end of a copy failed.
@@ -35,8 +35,8 @@ impl CopyError {
     }
 }
 
-/// Copies until there is no more, or until `enough` resolves while nothing is there, and tells of every piece that has
-/// gone on.
+/// Copies until the end of the input, or until `enough` resolves while there is none. Calls `count` for each piece that
+/// was written.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -55,17 +55,17 @@ async fn copy(
             return Ok(());
         }
         to.write_all(&buffer[..length]).await.map_err(CopyError::Write)?;
-        // What somebody types must not wait for more.
+        // Typed characters must not wait in a buffer.
         to.flush().await.map_err(CopyError::Write)?;
         count(length);
     }
 }
 
-/// The two ends of a pipe at this machine.
+/// The local input and output of a pipe.
 pub(crate) struct Ends<I, O> {
     input: I,
     output: O,
-    /// Whether the input is a terminal, which has no end of its own.
+    /// A terminal has no end of its own.
     is_terminal: bool,
 }
 
@@ -79,21 +79,21 @@ impl<'a> Ends<&'a mut Stdin, Stdout> {
     }
 }
 
-/// Why not everything was copied.
+/// Why not all data was copied.
 enum Broken {
-    /// The input or the output of this machine failed. `there` says so to the peer.
+    /// The local input or output failed. `there` is the reason for the peer.
     Here { failure: Failure, there: String },
-    /// The peer broke off, or is gone.
+    /// The peer failed, or was lost.
     There(Failure),
 }
 
-/// The input goes to the peer, and what the peer sends to the output, until both have ended. An input that is a terminal
-/// ends with what the peer sends. `gone` resolves when the peer takes nothing more.
+/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer. `gone`
+/// resolves when the peer accepts no more data.
 async fn copy_both(
     stream: impl AsyncRead + AsyncWrite,
     ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     gone: impl Future<Output = io::Error>,
-    journal: &Journal,
+    path_log: &PathLog,
 ) -> Result<(), Broken> {
     let Ends {
         mut input,
@@ -104,7 +104,7 @@ async fn copy_both(
     let peer_ended = Notify::new();
     let has_sent = Cell::new(false);
     let mut inward = pin!(copy(&mut from_peer, &mut output, pending(), |length| {
-        journal.received(length);
+        path_log.received(length);
     }));
     let mut outward = pin!(async {
         let enough = async {
@@ -115,7 +115,7 @@ async fn copy_both(
         };
         let count = |length| {
             has_sent.set(true);
-            journal.sent(length);
+            path_log.sent(length);
         };
         copy(&mut input, &mut to_peer, enough, count).await?;
         to_peer.shutdown().await.map_err(CopyError::Write)
@@ -130,8 +130,8 @@ async fn copy_both(
                     peer_ended.notify_one();
                 }
                 Err(CopyError::Write(error)) => return Err(Broken::Here {
-                    failure: Failure::negative(format!("standard output takes no more: {error}")),
-                    there: format!("the output there takes no more: {error}"),
+                    failure: Failure::negative(format!("standard output cannot be written: {error}")),
+                    there: format!("the peer cannot write its output: {error}"),
                 }),
                 Err(CopyError::Read(error)) => {
                     return Err(Broken::There(Failure::negative(format!("the connection ended early: {error}"))));
@@ -141,14 +141,14 @@ async fn copy_both(
                 Ok(()) => sent = Some(Ok(())),
                 Err(CopyError::Read(error)) => return Err(Broken::Here {
                     failure: Failure::usage(format!("standard input cannot be read: {error}")),
-                    there: format!("the input there cannot be read: {error}"),
+                    there: format!("the peer cannot read its input: {error}"),
                 }),
-                // A peer that reads no more may still send.
+                // The peer may still send.
                 Err(CopyError::Write(error)) => sent = Some(Err(error)),
             },
             error = &mut gone, if received => match has_sent.get() {
                 true => sent = Some(Err(error)),
-                // It has said everything, and nothing was said to it.
+                // All data of the peer is here, and nothing was sent to it.
                 false => sent = Some(Ok(())),
             },
         }
@@ -160,46 +160,46 @@ async fn copy_both(
 }
 
 fn incomplete(why: &dyn std::fmt::Display) -> Failure {
-    Failure::negative(format!("the peer has not taken everything: {why}"))
+    Failure::negative(format!("the peer has not received all data: {why}"))
 }
 
 /// A pipe to a peer, in one of two protocols.
 #[derive(Debug)]
 pub(crate) enum Pipe {
-    /// Nothing but the bytes: for applications that know of no other protocol.
+    /// Only the data: for other applications.
     Plain(Stream),
-    /// See the module.
+    /// With acknowledgements (`pipe/confirmed.rs`).
     Confirmed(Streams),
 }
 
 impl Pipe {
-    /// Copies between standard input and output and the peer, until both directions are complete; then it closes the
+    /// Copies between standard input and output and the peer until both directions have ended, and closes the
     /// connection.
     ///
     /// # Errors
-    /// When either end has not taken everything, or may not have.
+    /// If one end has not received all data, or this is unknown.
     pub(crate) async fn run(
         self,
         connection: Connection,
         stdin: &mut Stdin,
-        journal: &Journal,
+        path_log: &PathLog,
     ) -> Result<(), Failure> {
         let ends = Ends::standard(stdin);
         match self {
             Self::Plain(stream) => {
                 let gone = async { connection.closed().await.into() };
-                let copied = copy_both(stream, ends, gone, journal).await;
+                let copied = copy_both(stream, ends, gone, path_log).await;
                 copied.map_err(|broken| match broken {
                     Broken::Here { failure, .. } | Broken::There(failure) => failure,
                 })?;
                 match connection.close().await {
                     true => Ok(()),
-                    false => Err(incomplete(&"it was lost, or reads no more")),
+                    false => Err(incomplete(&"it was lost, or stopped reading")),
                 }
             }
             Self::Confirmed(streams) => {
-                let exchanged = confirmed::exchange(streams, ends, connection.is_dialled(), journal).await;
-                // What was said last is on its way; this end knows what it has to know.
+                let exchanged = confirmed::exchange(streams, ends, connection.is_dialled(), path_log).await;
+                // Only the last acknowledgement to the peer may still be in flight.
                 let _ = timeout(REASON_WITHIN, connection.close()).await;
                 exchanged
             }
@@ -207,38 +207,38 @@ impl Pipe {
     }
 }
 
-/// The end of a forwarded connection at this machine. Until both directions have ended, it is reset when it is dropped:
-/// an ordinary end would pass for the end of what was sent, and a program would keep half a file for a whole one.
+/// The local end of a forwarded connection. If it is dropped before both directions have ended, the connection is
+/// reset. With a regular end, a program would take half a file for a complete one.
 #[derive(Debug)]
 pub(crate) struct Local {
     socket: TcpStream,
-    is_whole: bool,
+    is_complete: bool,
 }
 
 impl Local {
     pub(crate) fn new(socket: TcpStream) -> Self {
-        // What somebody types must not wait for more.
+        // Typed characters must not wait for more.
         let _ = socket.set_nodelay(true);
         Self {
             socket,
-            is_whole: false,
+            is_complete: false,
         }
     }
 }
 
 impl Drop for Local {
     fn drop(&mut self) {
-        if !self.is_whole {
-            // A socket that refuses has been reset already.
+        if !self.is_complete {
+            // This fails if the connection was reset before.
             let _ = self.socket.set_zero_linger();
         }
     }
 }
 
-/// Copies between a stream and a TCP connection in both directions, until both have ended.
+/// Copies between a stream and a TCP connection until both directions have ended.
 ///
 /// # Errors
-/// When one of the two breaks off: then the other is broken off as well, so that nobody takes it for whole.
+/// If one of the two fails. The other one is reset then.
 pub(crate) async fn splice(
     stream: Stream,
     mut local: Local,
@@ -256,6 +256,6 @@ pub(crate) async fn splice(
         to_peer.shutdown().await.map_err(CopyError::Write)
     };
     tokio::try_join!(inward, outward).map_err(CopyError::into_inner)?;
-    local.is_whole = true;
+    local.is_complete = true;
     Ok(())
 }

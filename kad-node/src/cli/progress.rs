@@ -1,95 +1,90 @@
-//! Progress on standard error, for a person at a terminal and nobody else.
+//! Progress on standard error, if that is a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// How often what turns turns.
+use super::reply::is_quiet;
+
+/// Interval of the animation of a spinner.
 const TICK: Duration = Duration::from_millis(120);
 
-/// A bar or a spinner; gone without a trace when dropped.
+const BYTES: &str = "{msg} {wide_bar} {bytes} of {total_bytes} ({bytes_per_sec}, {eta} left)";
+const BYTES_SO_FAR: &str = "{spinner} {msg}: {bytes} ({bytes_per_sec})";
+
+/// A progress bar, or a spinner if the total is unknown. Disappears when dropped.
 #[derive(Debug)]
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Something that takes an unknown time.
-    pub(crate) fn waiting(what: &'static str, json: bool) -> Self {
-        if json {
-            return Self(ProgressBar::hidden());
-        }
-        // It draws on standard error, and not at all if that is no terminal.
-        let bar = ProgressBar::new_spinner().with_message(what);
-        bar.enable_steady_tick(TICK);
-        Self(bar)
+    /// A task of unknown length.
+    pub(crate) fn waiting(what: &'static str) -> Self {
+        Self::spinner(what, "{spinner} {msg}")
     }
 
-    /// Bytes, out of so many if that is known.
-    pub(crate) fn bytes(what: &'static str, total: Option<u64>, json: bool) -> Self {
-        let Some(total) = total.filter(|_| !json) else {
-            let waiting = Self::waiting(what, json);
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {msg}: {bytes} ({bytes_per_sec})") {
-                waiting.0.set_style(style);
-            }
-            return waiting;
-        };
-        let bar = Self(ProgressBar::new(total).with_message(what));
-        bar.measure();
-        bar
+    /// Nodes of a crawl, which finds more on the way.
+    pub(crate) fn nodes(what: &'static str) -> Self {
+        Self::spinner(what, "{spinner} {msg}: {pos} of {len} nodes found so far")
     }
 
-    /// Nodes, of which more turn up on the way.
-    pub(crate) fn nodes(what: &'static str, json: bool) -> Self {
-        let bar = Self::waiting(what, json);
-        let template = "{spinner} {msg}: {pos} of the {len} nodes that were heard of";
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            bar.0.set_style(style);
-        }
-        bar
+    pub(crate) fn items(what: &'static str, total: usize) -> Self {
+        let template = "{msg} {wide_bar} {pos} of {len} ({eta} left)";
+        Self::bar(what, total as u64, template)
     }
 
-    /// Things of which so many are to be done.
-    pub(crate) fn items(what: &'static str, total: usize, json: bool) -> Self {
-        if json {
-            return Self::hidden();
+    pub(crate) fn bytes(what: &'static str, total: Option<u64>) -> Self {
+        match total {
+            Some(total) => Self::bar(what, total, BYTES),
+            None => Self::spinner(what, BYTES_SO_FAR),
         }
-        let bar = Self(ProgressBar::new(total as u64).with_message(what));
-        if let Ok(style) = ProgressStyle::with_template("{msg} {wide_bar} {pos} of {len} ({eta} left)") {
-            bar.0.set_style(style);
-        }
-        bar
     }
 
-    /// Nothing that anybody sees.
     pub(crate) fn hidden() -> Self {
         Self(ProgressBar::hidden())
     }
 
-    /// Does something that writes to the terminal, while the bar is out of the way.
+    fn spinner(what: &'static str, template: &str) -> Self {
+        if is_quiet() {
+            return Self::hidden();
+        }
+        let spinner = Self(ProgressBar::new_spinner().with_message(what));
+        spinner.style(template);
+        spinner.0.enable_steady_tick(TICK);
+        spinner
+    }
+
+    fn bar(what: &'static str, total: u64, template: &str) -> Self {
+        if is_quiet() {
+            return Self::hidden();
+        }
+        let bar = Self(ProgressBar::new(total).with_message(what));
+        bar.style(template);
+        bar
+    }
+
+    fn style(&self, template: &str) {
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            self.0.set_style(style);
+        }
+    }
+
+    /// Hides the bar while `write` prints to the terminal.
     pub(crate) fn aside(&self, write: impl FnOnce()) {
         self.0.suspend(write);
     }
 
-    /// So many nodes are done, out of so many that are known by now.
-    pub(crate) fn count(&self, done: usize, known: usize) {
-        self.0.set_length(known as u64);
+    pub(crate) fn count(&self, done: usize, total: usize) {
+        self.0.set_length(total as u64);
         self.0.set_position(done as u64);
     }
 
-    /// So many bytes are done, out of so many if that is known by now.
+    /// `total`: the size, if it is known by now.
     pub(crate) fn reach(&self, bytes: u64, total: Option<u64>) {
         if total.is_some() && self.0.length() != total {
             self.0.set_length(total.unwrap_or_default());
-            self.measure();
+            self.style(BYTES);
         }
         self.0.set_position(bytes);
-    }
-
-    /// From here on the end is known.
-    fn measure(&self) {
-        let template = "{msg} {wide_bar} {bytes} of {total_bytes} ({bytes_per_sec}, {eta} left)";
-        if let Ok(style) = ProgressStyle::with_template(template) {
-            self.0.set_style(style);
-        }
     }
 }
 

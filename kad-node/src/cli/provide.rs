@@ -1,68 +1,54 @@
-//! `provide` and `providers`: who has what a key names.
-
-use std::path::PathBuf;
+//! `provide` and `providers`: announces and finds the nodes that can provide the content of a key.
 
 use clap::Args;
-use comfy_table::Table;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 use kad_core::{Key, Keypair};
 use kad_net::quic::QuicAddress;
-use kad_node::{Node, OneOfMany, PutOptions, Stored};
-use serde_json::{Value, json};
+use kad_node::{KeyOutcome, Node, PutOptions, Stored};
+use serde_json::json;
 
-use super::arguments::{ClientArgs, NetworkArgs, StoreArgs, signing_key};
+use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
-use super::lists::{self, Ledger};
-use super::parse::{date, parse_key, until};
-use super::reply::{Answer, Failure};
+use super::lists::{ItemReporter, KeysArgs};
+use super::parse::{hex, parse_key, parse_short, until};
+use super::reply::{Answer, Failure, table, with_expiry};
+use super::stored::{addresses, stored_json, stored_text};
 use super::untrusted::Untrusted;
-use super::values::{addresses, stored_json, stored_text};
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node provide KEY --key mine.key --payload https://example.org/it --bootstrap 192.0.2.7:4000\n  \
                   kad-node provide KEY --key mine.key --withdraw --bootstrap 192.0.2.7:4000\n  \
                   kad-node provide --list keys --key mine.key --stay --bootstrap 192.0.2.7:4000\n\n\
-                  Lines of a list are keys, and what follows a blank is not read, so that what 'put' prints is a list. Of several \
-                  keys one line is printed for each. With --stay SIGINT or SIGTERM ends it, and a second one at once."
+                  For several keys, the output has one line for each. With --stay, SIGINT or SIGTERM withdraws the \
+                  announcements, and a second signal ends the command at once."
 )]
 pub(crate) struct ProvideArgs {
-    /// What you have: 64 hexadecimal digits
-    #[arg(value_name = "KEY", value_parser = parse_key, required_unless_present = "list")]
-    keys: Vec<Key>,
-    /// Announce the keys that this file names, one on each line; - is standard input
-    #[arg(long, value_name = "FILE|-", conflicts_with = "keys")]
-    list: Option<PathBuf>,
-    /// The key file that you sign with
-    #[arg(long = "key", value_name = "FILE")]
-    signer: Option<PathBuf>,
-    /// What to add, such as where to find you: at most 1024 bytes
+    #[command(flatten)]
+    keys: KeysArgs,
+    #[command(flatten)]
+    signer: SignerArgs,
+    /// Text for readers, such as a URL: at most 1024 bytes
     #[arg(long, value_name = "TEXT", default_value = "", value_parser = parse_payload)]
     payload: String,
-    /// Take the announcement back
+    /// Withdraw the announcement
     #[arg(long, conflicts_with_all = ["payload", "stay"])]
     withdraw: bool,
-    /// Stay, announce it again before it ends, and take it back when told to stop
+    /// Keep running, renew the announcement, and withdraw it at the end
     #[arg(long)]
     pub(super) stay: bool,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    network: NetworkArgs,
+    client: ClientArgs,
 }
 
 fn parse_payload(text: &str) -> Result<String, String> {
-    match text.len() > MAX_PROVIDER_PAYLOAD {
-        true => Err(format!(
-            "it has {} bytes, and {MAX_PROVIDER_PAYLOAD} are the most",
-            text.len()
-        )),
-        false => Ok(text.to_owned()),
-    }
+    parse_short(text, MAX_PROVIDER_PAYLOAD)
 }
 
-/// What is to be announced, and by whom.
-pub(super) struct Announced {
+/// The announcement of one or more keys.
+pub(super) struct Announcement {
     pub(super) provider: Keypair,
     pub(super) keys: Vec<Key>,
     pub(super) payload: String,
@@ -70,180 +56,137 @@ pub(super) struct Announced {
 }
 
 impl ProvideArgs {
-    /// What they say, in full, and the network.
-    pub(super) async fn read(self) -> Result<(Announced, NetworkArgs), Failure> {
-        let provider = signing_key(self.signer.as_ref())?;
-        let keys = match &self.list {
-            Some(list) => {
-                let lines = lists::read(list, lists::key).await?;
-                lines.into_iter().map(|line| line.item).collect()
-            }
-            None => self.keys,
-        };
-        let announced = Announced {
-            provider,
-            keys,
+    /// Reads the files that the arguments name.
+    pub(super) async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
+        let announcement = Announcement {
+            provider: self.signer.keypair()?,
+            keys: self.keys.read().await?,
             payload: self.payload,
             options: self.store.options(),
         };
-        Ok((announced, self.network))
+        Ok((announcement, self.client))
     }
 }
 
-pub(crate) async fn provide(args: ProvideArgs, json: bool) -> Result<Answer, Failure> {
+pub(crate) async fn provide(args: ProvideArgs) -> Result<Answer, Failure> {
     let withdraw = args.withdraw;
-    let (announced, network) = args.read().await?;
-    with_node(&network, None, json, async move |node| {
-        match (&announced.keys[..], withdraw) {
-            ([key], _) => one(node, &announced, *key, withdraw).await,
-            (_, false) => {
-                let mut ledger = Ledger::new("announcing", announced.keys.len(), json);
-                announce(node, &announced, announced.keys.clone(), |one| {
-                    tell(&mut ledger, one);
-                })
-                .await?;
-                ledger.end(json!({ "withdrawn": false }), "keys", "announced")
-            }
-            (_, true) => {
-                let mut ledger = Ledger::new("withdrawing", announced.keys.len(), json);
-                withdraw_all(node, &announced, |one| tell(&mut ledger, one)).await?;
-                ledger.end(json!({ "withdrawn": true }), "keys", "withdrawn")
-            }
+    let (announcement, client) = args.read().await?;
+    with_node(&client, async |node| {
+        if let [key] = announcement.keys[..] {
+            return announcement.one(node, key, withdraw).await;
         }
+        let (what, verb) = match withdraw {
+            true => ("withdrawing", "withdrawn"),
+            false => ("announcing", "announced"),
+        };
+        let mut reporter = ItemReporter::new(what, announcement.keys.len());
+        let report = |one| report(&mut reporter, one);
+        let keys = announcement.keys.clone();
+        match withdraw {
+            true => announcement.withdraw(node, report).await,
+            false => announcement.announce(node, keys, report).await,
+        }?;
+        reporter.end(json!({ "withdrawn": withdraw }), "keys", verb)
     })
     .await
 }
 
-async fn one(node: &Node, announced: &Announced, key: Key, withdraw: bool) -> Result<Answer, Failure> {
-    let Announced {
-        provider,
-        payload,
-        options,
-        ..
-    } = announced;
-    let stored = match withdraw {
-        true => node.stop_providing(provider, key).await?,
-        false => node.provide(provider, key, payload.as_bytes(), *options).await?,
-    };
-    let mut fields = stored_json(&stored);
-    fields["provider"] = json!(provider.node_id().to_string());
-    fields["public_key"] = json!(provider.public().to_string());
-    fields["withdrawn"] = json!(withdraw);
-    let text = format!(
-        "{} {}\n{}",
-        if withdraw { "withdrew" } else { "provide " },
-        stored.key,
-        stored_text(&stored)
-    );
-    Ok(Answer::new(fields, text))
+impl Announcement {
+    async fn one(&self, node: &Node, key: Key, withdraw: bool) -> Result<Answer, Failure> {
+        let provider = &self.provider;
+        let stored = match withdraw {
+            true => node.stop_providing(provider, key).await?,
+            false => {
+                node.provide(provider, key, self.payload.as_bytes(), self.options)
+                    .await?
+            }
+        };
+        let mut fields = stored_json(&stored);
+        fields["provider"] = json!(provider.node_id().to_string());
+        fields["public_key"] = json!(provider.public().to_string());
+        fields["withdrawn"] = json!(withdraw);
+        let verb = if withdraw { "withdrew" } else { "provides" };
+        let text = format!("{verb} {}\n{}", stored.key, stored_text(&stored));
+        Ok(Answer::new(fields, text))
+    }
+
+    pub(super) async fn announce(
+        &self,
+        node: &Node,
+        keys: Vec<Key>,
+        report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
+    ) -> Result<(), Failure> {
+        let payload = self.payload.as_bytes();
+        let announcing = node.provide_many(&self.provider, keys, payload, self.options, report);
+        Ok(announcing.await.map(drop)?)
+    }
+
+    pub(super) async fn withdraw(
+        &self,
+        node: &Node,
+        report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
+    ) -> Result<(), Failure> {
+        let withdrawing = node.stop_providing_many(&self.provider, self.keys.iter().copied(), report);
+        Ok(withdrawing.await.map(drop)?)
+    }
 }
 
-/// Announces keys, and tells of each.
-pub(super) async fn announce(
-    node: &Node,
-    announced: &Announced,
-    keys: Vec<Key>,
-    told: impl FnMut(OneOfMany<Stored<QuicAddress>>) + Send,
-) -> Result<(), Failure> {
-    let (provider, payload) = (&announced.provider, announced.payload.as_bytes());
-    node.provide_many(provider, keys, payload, announced.options, told)
-        .await?;
-    Ok(())
-}
-
-/// Takes all announcements back, and tells of each.
-pub(super) async fn withdraw_all(
-    node: &Node,
-    announced: &Announced,
-    told: impl FnMut(OneOfMany<Stored<QuicAddress>>) + Send,
-) -> Result<(), Failure> {
-    let keys = announced.keys.iter().copied();
-    node.stop_providing_many(&announced.provider, keys, told).await?;
-    Ok(())
-}
-
-/// A line or an object of one key.
-pub(super) fn tell(ledger: &mut Ledger, one: OneOfMany<Stored<QuicAddress>>) {
+pub(super) fn report(reporter: &mut ItemReporter, one: KeyOutcome<Stored<QuicAddress>>) {
     let key = one.key.to_string();
+    let fields = json!({ "key": key });
     match one.outcome {
         Ok(stored) => {
-            let fields = json!({
-                "key": key,
-                "copies": stored.copies(),
-                "expires": date(stored.expires),
-                "expires_unix": stored.expires.as_secs(),
-            });
-            ledger.good(&fields, &key);
+            let mut fields = with_expiry(fields, stored.expires);
+            fields["copies"] = json!(stored.copies());
+            reporter.good(&fields, &key);
         }
-        Err(error) => ledger.bad(json!({ "key": key }), &key, &error.into()),
+        Err(error) => reporter.bad(fields, &key, &error.into()),
     }
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node providers KEY --count 5 --bootstrap 192.0.2.7:4000")]
 pub(crate) struct ProvidersArgs {
-    /// What is wanted: 64 hexadecimal digits
+    /// Key of the content
     #[arg(value_name = "KEY", value_parser = parse_key)]
     wanted: Key,
-    /// How many are enough
+    /// Number of providers that is enough
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn providers(args: ProvidersArgs, json: bool) -> Result<Answer, Failure> {
-    let ProvidersArgs {
-        wanted: key,
-        count,
-        client,
-    } = args;
-    with_node(&client.network, client.key.as_deref(), json, async move |node| {
-        let found = node.providers(key, usize::from(count)).await?;
+pub(crate) async fn providers(args: ProvidersArgs) -> Result<Answer, Failure> {
+    let (key, client) = (args.wanted, &args.client);
+    with_node(client, async |node| {
+        let found = node.providers(key, usize::from(args.count)).await?;
         if found.is_empty() {
-            return Err(Failure::negative(format!("nobody provides {key}")));
+            return Err(Failure::negative(format!("no provider of {key} was found")));
         }
-        let mut table = Table::new();
-        table.load_style(comfy_table::presets::NOTHING);
-        table.set_header(["node id", "public key", "address", "until", "payload"]);
+        let mut table = table(&["node id", "public key", "address", "expires", "payload"]);
         let mut all = Vec::new();
         for provider in &found {
             let text = std::str::from_utf8(&provider.payload).ok();
-            let id = provider.id.to_string();
-            let public_key = provider.public_key.to_string();
+            let (id, public_key) = (provider.id.to_string(), provider.public_key.to_string());
             let sockets = provider.address.as_ref().map_or_else(Vec::new, addresses);
-            table.add_row([
-                id.clone(),
-                public_key.clone(),
-                sockets.join(", "),
-                until(provider.expires),
-                // Strangers wrote this; nothing of it reaches the terminal as it is.
-                text.map_or_else(
-                    || hex(&provider.payload),
-                    |text| Untrusted(text.as_bytes()).to_string(),
-                ),
-            ]);
-            all.push(json!({
+            let shown = text.map_or_else(
+                || hex(&provider.payload),
+                |text| Untrusted(text.as_bytes()).to_string(),
+            );
+            let expires = until(provider.expires);
+            table.add_row([&id, &public_key, &sockets.join(", "), &expires, &shown]);
+            let fields = json!({
                 "id": id,
                 "public_key": public_key,
                 "addresses": sockets,
-                "payload": text.map_or(Value::Null, Value::from),
+                "payload": text,
                 "payload_hex": hex(&provider.payload),
-                "expires": date(provider.expires),
-                "expires_unix": provider.expires.as_secs(),
-            }));
+            });
+            all.push(with_expiry(fields, provider.expires));
         }
         let fields = json!({ "key": key.to_string(), "providers": all });
         Ok(Answer::new(fields, table.trim_fmt()))
     })
     .await
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing into a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

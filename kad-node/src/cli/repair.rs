@@ -1,64 +1,64 @@
-//! `repair`: a file is looked after by somebody who need not be able to read it.
+//! `repair`: restores missing replicas of a file, encrypted or not.
 
 use std::time::Duration;
 
 use clap::Args;
 use kad_core::Key;
 use kad_node::PutOptions;
-use kad_node::file::{DEFAULT_COPIES, FetchOptions, Repair};
+use kad_node::files::{self, DEFAULT_COPIES, FetchOptions, Repair, Repaired};
 use serde_json::json;
 
 use super::arguments::ClientArgs;
 use super::client::with_node;
-use super::parse::{parse_key, parse_span};
+use super::parse::{parse_duration, parse_key};
 use super::progress::Progress;
 use super::reply::{Answer, Failure};
 use super::transfer::unfetched;
 
-/// 100 GB: some hours at 10 MB/s.
+/// 100 GB take some hours at 10 MB/s.
 const MAX_BYTES: u64 = 100_000_000_000;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node repair KEY --bootstrap 192.0.2.7:4000\n\n\
-                  As 'kad-node get --repair', but nothing is written, and the secret of an encrypted file is not needed.")]
+                  The secret of an encrypted file is not needed.")]
 pub(crate) struct RepairArgs {
-    /// What to repair: 64 hexadecimal digits
+    /// Key of the file
     #[arg(value_name = "KEY", value_parser = parse_key)]
     file: Key,
-    /// How many copies of each chunk are enough
-    #[arg(
-        long,
-        value_name = "N",
-        default_value_t = DEFAULT_COPIES as u16,
-        value_parser = clap::value_parser!(u16).range(1..=32)
-    )]
+    /// Number of replicas of each chunk that is enough
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_COPIES as u16,
+          value_parser = clap::value_parser!(u16).range(1..=32))]
     copies: u16,
-    /// The life of what is stored again
-    #[arg(long, value_name = "SPAN", value_parser = parse_span, default_value = "24h")]
+    /// Lifetime of restored replicas
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     ttl: Duration,
-    /// The largest file in bytes that is repaired: a few records can make up an endless one
+    /// Largest file to repair, in bytes: a malicious file of a few records can describe endless data
     #[arg(long, value_name = "N", default_value_t = MAX_BYTES)]
     max_bytes: u64,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn repair(args: RepairArgs, json: bool) -> Result<Answer, Failure> {
-    let RepairArgs {
-        file: key,
-        copies,
-        ttl,
-        max_bytes,
-        client,
-    } = args;
-    let put = PutOptions::default().settle(true).ttl(ttl);
-    let repair = Repair::default().copies(usize::from(copies)).put(put);
-    let options = FetchOptions::default().repair(repair).max_bytes(max_bytes);
-    with_node(&client.network, client.key.as_deref(), json, async move |node| {
-        let progress = Progress::bytes("looking after", None, json);
-        let told = |done: kad_node::file::Progress| progress.reach(done.bytes, done.total);
-        let tended = node.repair_file(key, options, told).await.map_err(unfetched)?;
+pub(crate) async fn repair(args: RepairArgs) -> Result<Answer, Failure> {
+    let (key, client) = (args.file, &args.client);
+    let put = PutOptions::default().settle(true).ttl(args.ttl);
+    let repair = Repair::default().copies(usize::from(args.copies)).put(put);
+    let options = FetchOptions::default().repair(repair).max_bytes(args.max_bytes);
+    with_node(client, async |node| {
+        let progress = Progress::bytes("checking", None);
+        let report = |done: files::Progress| progress.reach(done.bytes, done.total);
+        let tended = node
+            .files()
+            .repair(key, options, report)
+            .await
+            .map_err(unfetched)?;
         drop(progress);
+        let Repaired {
+            checked,
+            stored,
+            failed,
+            ..
+        } = tended.repair;
         let fields = json!({
             "key": key.to_string(),
             "bytes": tended.bytes,
@@ -66,17 +66,31 @@ pub(crate) async fn repair(args: RepairArgs, json: bool) -> Result<Answer, Failu
             "parity": tended.parity,
             "indexes": tended.indexes,
             "restored": tended.restored,
-            "repair": {
-                "checked": tended.repair.checked,
-                "stored": tended.repair.stored,
-                "failed": tended.repair.failed,
-            },
+            "repair": { "checked": checked, "stored": stored, "failed": failed },
         });
-        let answer = Answer::new(fields, super::values::mended(tended.repair, tended.restored));
-        Ok(match tended.repair.failed {
-            0 => answer,
-            _ => answer.negative(),
-        })
+        let answer = Answer::new(fields, text(&tended.repair, tended.restored));
+        Ok(answer.negative_if(failed > 0))
     })
     .await
+}
+
+/// `restored`: chunks that were computed from parity.
+fn text(repair: &Repaired, restored: u64) -> String {
+    let Repaired {
+        checked,
+        stored,
+        failed,
+        ..
+    } = repair;
+    let mut text = match stored + failed {
+        0 => format!("all records have enough replicas ({checked} checked); nothing to repair"),
+        _ => format!("{stored} of {checked} records had too few replicas and were stored again"),
+    };
+    if restored > 0 {
+        text = format!("{text}, {restored} restored from parity");
+    }
+    if *failed > 0 {
+        text = format!("{text}; {failed} could not be repaired, try again");
+    }
+    text
 }

@@ -1,96 +1,165 @@
-//! What a command says at its end: an answer on standard output, or one sentence on standard error.
+//! The outcome of a command: an answer on standard output, or one sentence on standard error, and an exit status.
 
 use std::error::Error;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
+use comfy_table::{Table, presets};
+use kad_core::UnixTime;
 use kad_net::quic;
 use kad_node::identity::KeyFileError;
 use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 
+use super::parse::date;
 use super::untrusted::Untrusted;
 
-/// Exit status: what was asked for is not to be had.
+/// Exit status: not found, too few replicas, or no answer.
 pub(crate) const NEGATIVE: u8 = 1;
-/// Exit status: it could not even be tried.
+/// Exit status: wrong usage or input.
 pub(crate) const USAGE: u8 = 2;
-/// What shells add to the number of the signal that ended a command.
+/// Shells add this to the number of the signal that ended a command.
 const SIGNALLED: u8 = 128;
 
-/// The outcome of a command that did what it was told.
-#[derive(Debug)]
+/// The result of a command, as JSON and as text. An empty text prints nothing. A running node answers other commands
+/// with it.
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Answer {
     code: u8,
-    told: bool,
     json: Value,
     text: String,
 }
 
 impl Answer {
-    /// The same thing for a program and for a person; an empty text prints nothing.
     pub(crate) fn new(json: Value, text: String) -> Self {
-        Self {
-            code: 0,
-            told: false,
-            json,
-            text,
-        }
+        Self { code: 0, json, text }
     }
 
-    /// The same, of something that did not hold.
-    pub(crate) fn negative(self) -> Self {
-        Self {
-            code: NEGATIVE,
-            ..self
-        }
+    /// The same with exit status 1 if `is_negative`.
+    pub(crate) fn negative_if(self, is_negative: bool) -> Self {
+        let code = if is_negative { NEGATIVE } else { self.code };
+        Self { code, ..self }
     }
 
-    /// The same, of something that this signal ended early.
+    /// The same with the exit status after this signal.
     pub(crate) fn ended_by(self, signal: SignalKind) -> Self {
-        Self {
-            code: status_after(signal),
-            ..self
-        }
+        let code = status_after(signal);
+        Self { code, ..self }
     }
 
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.code)
+    /// Its fields.
+    pub(crate) fn into_json(self) -> Value {
+        self.json
     }
 
-    /// The same, which has been printed already.
-    pub(crate) fn told(self) -> Self {
-        Self { told: true, ..self }
+    /// Prints it as one of many.
+    pub(crate) fn print_report(self) {
+        item(&json!({ "report": self.json }), self.text);
     }
 
-    pub(crate) fn print(&self, json: bool) {
-        if self.told {
-            return;
-        }
-        if json {
-            line(self.json.to_string());
-        } else if !self.text.is_empty() {
-            line(&self.text);
-        }
-    }
-}
-
-impl Answer {
-    /// The object as a line on standard error, for a command whose output is not its own.
+    /// Prints the JSON to standard error.
     pub(crate) fn print_aside(&self) {
-        if !self.told {
-            aside_json(&self.json);
+        aside_json(&self.json);
+    }
+
+    /// Prints it, unless that was done before.
+    pub(crate) fn print(&mut self) {
+        let (object, text) = (self.json.take(), std::mem::take(&mut self.text));
+        let is_empty = if is_json() {
+            object.is_null()
+        } else {
+            text.is_empty()
+        };
+        if !is_empty {
+            item(&object, text);
         }
     }
 }
 
-/// One line, or several, on standard output. A reader that has gone away wants no more, which is no error.
+/// What the flags for all commands select.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Style {
+    /// Results and errors are objects.
+    pub(crate) json: bool,
+    /// Without progress and notices.
+    pub(crate) quiet: bool,
+    /// How often `--verbose` was given.
+    pub(crate) verbose: u8,
+}
+
+/// Set once, before the command begins.
+static STYLE: OnceLock<Style> = OnceLock::new();
+
+pub(crate) fn set_style(style: Style) {
+    STYLE.get_or_init(|| style);
+}
+
+pub(crate) fn style() -> Style {
+    STYLE.get().copied().unwrap_or_default()
+}
+
+pub(crate) fn is_json() -> bool {
+    style().json
+}
+
+/// Whether progress and notices are hidden.
+pub(crate) fn is_quiet() -> bool {
+    style().json || style().quiet
+}
+
+/// Prints the outcome of a command, and returns its exit status. If `is_pipe`, standard output has the data of a peer,
+/// and JSON goes to standard error.
+pub(crate) fn finish(outcome: Result<Answer, Failure>, is_pipe: bool) -> ExitCode {
+    let code = match outcome {
+        Ok(answer) if is_json() && is_pipe => {
+            answer.print_aside();
+            answer.code
+        }
+        Ok(mut answer) => {
+            answer.print();
+            answer.code
+        }
+        Err(failure) => {
+            if !failure.sentence.is_empty() {
+                let object = json!({ "error": failure.sentence });
+                if is_json() && !is_pipe {
+                    line(object.to_string());
+                }
+                aside(&format!("error: {}", failure.sentence));
+                if is_json() && is_pipe {
+                    aside_json(&object);
+                }
+            }
+            failure.code
+        }
+    };
+    ExitCode::from(code)
+}
+
+/// Prints a result to standard output, as an object or as text.
+pub(crate) fn item(fields: &Value, text: impl AsRef<[u8]>) {
+    match is_json() {
+        true => line(fields.to_string()),
+        false => line(text),
+    }
+}
+
+/// Prints a notice to standard error, unless these are hidden.
+pub(crate) fn notice(text: &str) {
+    if !is_quiet() {
+        aside(text);
+    }
+}
+
+/// Prints to standard output. Errors are ignored: a reader that has closed its end wants no more.
 pub(crate) fn line(text: impl AsRef<[u8]>) {
     let _ = try_line(text);
 }
 
-/// The same, for a command that goes on: says whether anybody still reads.
+/// Prints to standard output, and fails if its reader has closed it.
 pub(crate) fn try_line(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     let written = out
@@ -100,30 +169,48 @@ pub(crate) fn try_line(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     written.map_err(|_| Failure::unwanted())
 }
 
-/// One line on standard error, of one thing of many. Names and words of others may be in it.
+/// Prints a line to standard error. Text from peers may be in it.
 pub(crate) fn aside(text: &str) {
-    // There is no other place to report a failure.
+    // A failure could be reported nowhere else.
     let _ = writeln!(io::stderr(), "{}", Untrusted(text.as_bytes()));
 }
 
-/// An object as one line on standard error.
+/// Prints an object to standard error, as one line.
 pub(crate) fn aside_json(fields: &Value) {
     let _ = writeln!(io::stderr(), "{fields}");
+}
+
+/// A table without borders.
+pub(crate) fn table(head: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    if !head.is_empty() {
+        table.set_header(head);
+    }
+    table
+}
+
+/// Adds the fields `expires` and `expires_unix`.
+pub(crate) fn with_expiry(mut fields: Value, expires: UnixTime) -> Value {
+    fields["expires"] = date(expires).into();
+    fields["expires_unix"] = expires.as_secs().into();
+    fields
 }
 
 fn status_after(signal: SignalKind) -> u8 {
     SIGNALLED + u8::try_from(signal.as_raw_value()).unwrap_or_default()
 }
 
-/// Why a command failed: one sentence that says what was wrong and what to do, and an exit status.
-#[derive(Debug)]
+/// Why a command failed: an exit status, and one sentence that says what was wrong and what to do. An empty sentence
+/// prints nothing.
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
-    code: u8,
+    pub(crate) code: u8,
     sentence: String,
 }
 
 impl Failure {
-    /// Not found, not enough copies, no answer.
+    /// Not found, too few replicas, or no answer.
     pub(crate) fn negative(sentence: impl Into<String>) -> Self {
         Self {
             code: NEGATIVE,
@@ -139,11 +226,26 @@ impl Failure {
         }
     }
 
+    fn silent(code: u8) -> Self {
+        let sentence = String::new();
+        Self { code, sentence }
+    }
+
+    /// A signal ended the command. It prints nothing, because the user has sent the signal.
+    pub(crate) fn ended_by(signal: SignalKind) -> Self {
+        Self::silent(status_after(signal))
+    }
+
+    /// The reader of standard output has closed it, as `head` does. That is no error.
+    pub(crate) fn unwanted() -> Self {
+        Self::silent(0)
+    }
+
     pub(crate) fn sentence(&self) -> &str {
         &self.sentence
     }
 
-    /// The same, with what may help.
+    /// The same with advice appended.
     pub(crate) fn and(self, advice: &str) -> Self {
         Self {
             sentence: format!("{}; {advice}", self.sentence),
@@ -151,54 +253,21 @@ impl Failure {
         }
     }
 
-    /// The same, told by the sentence that says what it was about, and by its own if that says what to do.
+    /// The same with advice appended, if there is any.
+    pub(crate) fn and_if_any(self, advice: Option<String>) -> Self {
+        match advice {
+            Some(advice) => self.and(&advice),
+            None => self,
+        }
+    }
+
+    /// The same with another description of the error. The advice after the semicolon stays.
     pub(crate) fn about(self, sentence: &str) -> Self {
         let advice = self.sentence.split_once("; ").map(|(_, advice)| advice);
         Self {
             sentence: advice.map_or_else(|| sentence.to_owned(), |advice| format!("{sentence}; {advice}")),
             ..self
         }
-    }
-
-    /// A signal ended the command. It prints nothing: users know what they did.
-    pub(crate) fn ended_by(signal: SignalKind) -> Self {
-        Self {
-            code: status_after(signal),
-            sentence: String::new(),
-        }
-    }
-
-    /// Whoever read standard output has gone away and wants no more, as `head` does.
-    pub(crate) fn unwanted() -> Self {
-        Self {
-            code: 0,
-            sentence: String::new(),
-        }
-    }
-
-    pub(crate) fn print(&self, json: bool) {
-        if self.sentence.is_empty() {
-            return;
-        }
-        if json {
-            line(json!({ "error": self.sentence }).to_string());
-        }
-        aside(&format!("error: {}", self.sentence));
-    }
-
-    /// The same, of a command whose output is not its own.
-    pub(crate) fn print_aside(&self, json: bool) {
-        if self.sentence.is_empty() {
-            return;
-        }
-        aside(&format!("error: {}", self.sentence));
-        if json {
-            aside_json(&json!({ "error": self.sentence }));
-        }
-    }
-
-    pub(crate) fn exit_code(&self) -> ExitCode {
-        ExitCode::from(self.code)
     }
 }
 
@@ -208,8 +277,12 @@ impl From<ConnectError> for Failure {
             ConnectError::Node(error) => error.into(),
             ConnectError::Listen(_) => Self::usage(error.to_string()),
             ConnectError::Transport(quic::ConnectError::Ourselves) => Self::usage(
-                "this is the id of this node itself; give that of the peer, as 'kad-node listen' tells it",
+                "this is the id of this node itself; give that of the peer, which 'kad-node listen' prints there",
             ),
+            error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
+                let advice = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
+                Self::negative(error.to_string()).and(advice)
+            }
             other => Self::negative(other.to_string()),
         }
     }
@@ -224,18 +297,18 @@ impl From<NodeError> for Failure {
             ),
             NodeError::Record(error) => Self::usage(error.to_string()),
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
-                Self::negative("none of the nodes that were asked has acknowledged it; try again")
+                Self::negative("no node acknowledged the record; try again")
             }
             NodeError::QuorumNotMet { acknowledged, wanted } => Self::negative(format!(
-                "only {acknowledged} of the {wanted} nodes that were needed acknowledged, and they keep the record until \
-                 it expires; try again, or ask for less with --quorum"
+                "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
+                 expires; try again, or lower --quorum"
             )),
             error @ NodeError::HoldersFailed { .. } => {
-                Self::negative(format!("{error}; try again later, or with more nodes"))
+                Self::negative(format!("{error}; try again later, or add nodes"))
             }
-            NodeError::Denied(refusal) => Self::usage(format!("this node does not want it: {refusal}")),
+            NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
             NodeError::Conflict { current } => Self::negative(format!(
-                "version {current} is there already; read it and write a newer one"
+                "version {current} exists already; read it and write a newer one"
             )),
             other => Self::negative(other.to_string()),
         }
@@ -245,13 +318,13 @@ impl From<NodeError> for Failure {
 impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
         match &error {
-            JoinError::NobodyKnown => Self::usage(
-                "no bootstrap node is known, and none was heard in this network; give one with --bootstrap HOST:PORT, in KAD_BOOTSTRAP or in a file with \
-                 --config",
+            JoinError::NoBootstrapNodes => Self::usage(
+                "no bootstrap node is known; give one with --bootstrap HOST:PORT, in KAD_BOOTSTRAP or in the file of --config, or \
+                 name the directory of a node that runs here with --data DIR",
             ),
             JoinError::Unreachable(_) => Self::usage(format!(
-                "no bootstrap node can be used ({error}); check that it runs there and in the same network, and \
-                 that this network lets UDP out"
+                "no bootstrap node can be used ({error}); check that it runs there, that it belongs to the same network, \
+                 and that no firewall blocks UDP"
             )),
             other => Self::usage(other.to_string()),
         }
@@ -261,23 +334,23 @@ impl From<JoinError> for Failure {
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
         let advice = match &error {
-            SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free one)",
+            SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
             SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => advice_on(source),
             SpawnError::Key(
                 KeyFileError::Unwritable { source, .. } | KeyFileError::Unreadable { source, .. },
             ) => advice_on(source),
-            // It says what to do.
+            // The error has its own advice.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
-            SpawnError::Table(_) => "; give it other limits in the config file",
-            SpawnError::Key(_) => "; give a file that 'kad-node key new' wrote",
+            SpawnError::Table(_) => "; change limits.table_contacts in the config file",
+            SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
             _ => "",
         };
         Self::usage(format!("{}{advice}", chain(&error)))
     }
 }
 
-/// What to do about a file of the data directory that the system refuses.
+/// Advice on an error of the operating system with a file in the data directory.
 fn advice_on(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
@@ -296,13 +369,7 @@ impl From<DenyFileError> for Failure {
     }
 }
 
-impl From<anyhow::Error> for Failure {
-    fn from(error: anyhow::Error) -> Self {
-        Self::usage(chain(error.as_ref()))
-    }
-}
-
-/// An error and its causes, as far as they are not told yet, in one line.
+/// An error and its causes in one line. A cause that the text before has already is left out.
 pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -321,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn causes_are_told_once() {
+    fn each_cause_is_named_once() {
         let io = io::Error::other("the cable is out");
         let error = SpawnError::Data {
             path: "/data".into(),
@@ -334,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_the_system_refuses_is_named_with_advice_that_fits_the_reason() {
+    fn an_unusable_file_is_named_with_advice_that_fits_the_reason() {
         let records = Failure::from(SpawnError::Records {
             path: "/data/records.redb".into(),
             source: io::ErrorKind::PermissionDenied.into(),
@@ -352,8 +419,8 @@ mod tests {
     }
 
     #[test]
-    fn sentences_say_what_to_do() {
-        let lost = Failure::from(JoinError::NobodyKnown);
+    fn errors_name_the_flag_that_helps() {
+        let lost = Failure::from(JoinError::NoBootstrapNodes);
         assert_eq!(lost.code, USAGE);
         assert!(lost.sentence.contains("--bootstrap"));
         let few = Failure::from(NodeError::QuorumNotMet {

@@ -1,25 +1,24 @@
-//! The signals that ask a command to end.
+//! The signals that end a command.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::reply::Failure;
 
-/// Starts to receive a signal. From here on it no longer ends the process by itself.
+/// Catches a signal from now on, so that it no longer ends the process.
 pub(crate) fn listen_to(kind: SignalKind) -> Result<Signal, Failure> {
-    signal(kind).map_err(|error| Failure::usage(format!("the system does not deliver signals: {error}")))
+    signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
-/// Waits for SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and, unless the command is a daemon, SIGHUP (a
-/// closed terminal).
+/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal).
 pub(crate) struct Stop {
     interrupt: Signal,
     terminate: Signal,
-    /// None for a daemon, which reloads its files on SIGHUP, and under `nohup`.
+    /// `None` for a daemon, which reloads files on SIGHUP, and under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl Stop {
-    /// For a command that works for the person at the terminal.
+    /// For a command at a terminal.
     pub(crate) fn new() -> Result<Self, Failure> {
         let hangup = match is_hangup_ignored() {
             true => None,
@@ -31,7 +30,7 @@ impl Stop {
         })
     }
 
-    /// For a daemon: SIGHUP does not end it.
+    /// For a daemon, which SIGHUP does not end.
     pub(crate) fn of_daemon() -> Result<Self, Failure> {
         Ok(Self {
             interrupt: listen_to(SignalKind::interrupt())?,
@@ -40,7 +39,7 @@ impl Stop {
         })
     }
 
-    /// Waits for the next signal, and returns which it was.
+    /// Waits for the next signal, and returns it.
     ///
     /// # Cancel safety
     /// Dropping the future loses no signal.
@@ -58,14 +57,14 @@ impl Stop {
         }
     }
 
-    /// Waits for the next signal, whichever it is.
+    /// Waits for the next signal.
     pub(crate) async fn wait(&mut self) {
         self.signal().await;
     }
 }
 
-/// Whether SIGHUP was ignored when the process started. Safe code can find that out on Linux only (`SigIgn` in
-/// proc_pid_status(5)); elsewhere the answer is no.
+/// Whether SIGHUP was ignored when the process started: `SigIgn` in proc_pid_status(5). Always false on other systems
+/// than Linux.
 fn is_hangup_ignored() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

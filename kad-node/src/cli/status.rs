@@ -1,79 +1,259 @@
-//! `status`: what a node that runs on this machine says of itself.
+//! `status` and `peers`: how a running node does, and the contacts in its routing table.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use kad_node::{Node, NodeError, Role};
-use serde_json::{Value, json};
+use indicatif::DecimalBytes;
+use kad_net::nat::candidates::CandidateKind;
+use kad_node::{JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
+use serde_json::json;
 
-use super::arguments::NetworkArgs;
-use super::control;
-use super::reply::{Answer, Failure};
-use super::values::addresses;
+use super::control::{self, NodeArgs, Request};
+use super::reply::{Answer, Failure, table};
+use super::stored::{addresses, contact_json};
+
+/// Free space below which a disk counts as nearly full: this, or a twentieth of a smaller disk.
+const LEAST_FREE: u64 = 1_000_000_000;
+
+/// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
+const CLOCK_WARNING: u64 = 60;
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node status --data /var/lib/kad-node\n\n\
-                  Exit status 0: it runs and has contacts, and its store works. Exit status 1: it does not.")]
+#[command(
+    after_help = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
+                  Exit status 0: the node is healthy. Exit status 1: it does not run, has no peers, cannot store records, or \
+                  its disk is nearly full."
+)]
 pub(crate) struct StatusArgs {
-    /// The data directory of the node [default: the config file's]
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
     #[command(flatten)]
-    network: NetworkArgs,
+    node: NodeArgs,
 }
 
 pub(crate) async fn status(args: StatusArgs) -> Result<Answer, Failure> {
-    let data = match args.data {
-        Some(data) => Some(data),
-        None => args.network.config()?.data,
-    };
-    let data = data.ok_or_else(|| {
-        Failure::usage("no data directory is named; give the one of a node with --data DIR")
-    })?;
-    let Some(status) = control::status(&data).await else {
-        return Err(Failure::negative(format!("no node runs with {}", data.display())));
-    };
-    let status = status?;
-    let text = in_words(&status);
-    let is_well = status["contacts"].as_u64() > Some(0) && status["store"].is_null();
-    let answer = Answer::new(status, text);
-    Ok(if is_well { answer } else { answer.negative() })
+    control::ask_running(&args.node.directory(None)?, &Request::Status).await
 }
 
-/// What the running node answers.
-pub(crate) async fn of(node: &Node) -> Result<Value, NodeError> {
-    let stats = node.stats().await?;
-    let role = match *node.role().borrow() {
+/// A running node, and how it was started.
+#[derive(Debug, Clone)]
+pub(crate) struct Running {
+    pub(crate) node: Node,
+    pub(crate) role: RoleChoice,
+    pub(crate) data: Option<PathBuf>,
+    pub(crate) started: Instant,
+}
+
+impl Running {
+    /// The answer to `status`.
+    pub(crate) async fn status(&self) -> Result<Answer, NodeError> {
+        let node = &self.node;
+        let stats = node.stats().await?;
+        let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
+        let reachability = node.reachability().unwrap_or_default();
+        let disk = self.data.as_deref().and_then(Disk::of);
+        let problems = problems(node, core.contacts, disk);
+        let health = if problems.is_empty() {
+            "healthy"
+        } else {
+            "unhealthy"
+        };
+        let clock = core
+            .clock_offset
+            .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING);
+        let warning = clock.map(|offset| {
+            format!("the clocks of the peers differ by {offset:+} s from that of this machine; set it, for instance with NTP")
+        });
+        let mut at = addresses(&node.local().address);
+        at.extend(
+            reachability
+                .candidates
+                .iter()
+                .map(|candidate| candidate.address.to_string()),
+        );
+        at.sort_unstable();
+        at.dedup();
+        let relays: Vec<_> = reachability
+            .relays
+            .iter()
+            .map(|relay| relay.id.to_string())
+            .collect();
+        let (role, why) = (role_name(node), why(node, self.role, &reachability));
+        let size = core.population.map(|size| size.nodes);
+        let uptime = Duration::from_secs(self.started.elapsed().as_secs());
+        let version = env!("CARGO_PKG_VERSION");
+
+        let mut lines = Vec::new();
+        let mut row = |name: &str, value: String| lines.push(format!("{name:<10} {value}"));
+        row("health", health.to_owned());
+        problems
+            .iter()
+            .for_each(|problem| row("problem", problem.clone()));
+        warning.iter().for_each(|warning| row("warning", warning.clone()));
+        row("role", format!("{role}: {why}"));
+        row("node id", node.id().to_string());
+        row("addresses", at.join(", "));
+        if !relays.is_empty() {
+            row("relays", relays.join(", "));
+        }
+        let of = size.map_or_else(String::new, |size| {
+            format!(", in a network of about {size} nodes")
+        });
+        row(
+            "peers",
+            format!("{}, {} connections{of}", core.contacts, transport.connections),
+        );
+        row(
+            "records",
+            format!("{}, {}", storage.records, DecimalBytes(storage.bytes)),
+        );
+        if let Some(disk) = disk {
+            row("disk", format!("{} free", DecimalBytes(disk.free)));
+        }
+        let (sent, received) = (
+            DecimalBytes(transport.bytes_sent),
+            DecimalBytes(transport.bytes_received),
+        );
+        row("traffic", format!("{sent} sent, {received} received"));
+        if let Some(offset) = core.clock_offset {
+            row("clock", format!("that of the peers {offset:+} s"));
+        }
+        row(
+            "uptime",
+            format!("{}, version {version}", humantime::format_duration(uptime)),
+        );
+
+        let fields = json!({
+            "health": health,
+            "problems": problems,
+            "warnings": warning.into_iter().collect::<Vec<_>>(),
+            "id": node.id().to_string(),
+            "role": role,
+            "why": why,
+            "addresses": at,
+            "relays": relays,
+            "contacts": core.contacts,
+            "connections": transport.connections,
+            "network_size": size,
+            "records": storage.records,
+            "record_bytes": storage.bytes,
+            "free_bytes": disk.map(|disk| disk.free),
+            "bytes_sent": transport.bytes_sent,
+            "bytes_received": transport.bytes_received,
+            "repair_bytes": stats.repair_bytes,
+            "clock_offset": core.clock_offset,
+            "uptime_s": uptime.as_secs(),
+            "version": version,
+        });
+        Ok(Answer::new(fields, lines.join("\n")).negative_if(!problems.is_empty()))
+    }
+
+    /// The answer to `peers`.
+    pub(crate) async fn peers(&self) -> Result<Answer, NodeError> {
+        let mut table = table(&["common prefix, bits", "node id", "addresses"]);
+        let mut peers = Vec::new();
+        for (bits, contact) in self.node.contacts().await? {
+            table.add_row([
+                bits.to_string(),
+                contact.id.to_string(),
+                contact.address.to_string(),
+            ]);
+            let mut fields = contact_json(&contact);
+            fields["prefix_bits"] = json!(bits);
+            peers.push(fields);
+        }
+        let text = match peers.is_empty() {
+            true => "the node has no peers; 'kad-node status' says what to do".to_owned(),
+            false => table.trim_fmt(),
+        };
+        Ok(Answer::new(json!({ "peers": peers }), text))
+    }
+}
+
+/// Size and free space of a disk in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Disk {
+    pub(crate) size: u64,
+    pub(crate) free: u64,
+}
+
+impl Disk {
+    pub(crate) fn of(data: &Path) -> Option<Self> {
+        let disk = nix::sys::statvfs::statvfs(data).ok()?;
+        let block = disk.fragment_size();
+        Some(Self {
+            size: disk.blocks().saturating_mul(block),
+            free: disk.blocks_available().saturating_mul(block),
+        })
+    }
+
+    fn is_nearly_full(self) -> bool {
+        self.free < LEAST_FREE.min(self.size / 20)
+    }
+}
+
+/// Why a node cannot do its work, each with what to do.
+pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<String> {
+    let mut problems = Vec::new();
+    if let Some(error) = node.store_error() {
+        problems.push(format!(
+            "the store refuses records: {error}; make space on its disk, or replace the disk"
+        ));
+    } else if let Some(disk) = disk.filter(|disk| disk.is_nearly_full()) {
+        let free = DecimalBytes(disk.free);
+        problems.push(format!(
+            "the disk is nearly full, {free} are free; make space, or lower limits.bytes in the config file"
+        ));
+    }
+    if contacts == 0 {
+        problems.push(match node.join_state() {
+            JoinState::Failed(error) => {
+                format!("the node has no peers: {error}; check that its bootstrap nodes run, and that no firewall blocks UDP")
+            }
+            _ => "the node has no peers; start others with --bootstrap and an address of this one, or restart this one with \
+                  --bootstrap"
+                .to_owned(),
+        });
+    }
+    problems
+}
+
+/// Why the node is in its role, and how to change that.
+fn why<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> String {
+    let verified = reachability
+        .candidates
+        .iter()
+        .find(|candidate| candidate.kind == CandidateKind::Verified);
+    match (choice, *node.role().borrow(), verified) {
+        (RoleChoice::Server | RoleChoice::Client, ..) => "by configuration".to_owned(),
+        (_, Role::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
+        (_, Role::Server, None) => "peers can reach it".to_owned(),
+        (_, Role::Client, _) => {
+            let ports: Vec<_> = addresses(&node.local().address);
+            let port = ports
+                .first()
+                .and_then(|address| Some(address.rsplit_once(':')?.1));
+            format!(
+                "no new peer has reached it yet; to make it a server, forward UDP port {} to this machine",
+                port.unwrap_or_default()
+            )
+        }
+    }
+}
+
+pub(crate) fn role_name(node: &Node) -> &'static str {
+    match *node.role().borrow() {
         Role::Client => "client",
         Role::Server => "server",
-    };
-    Ok(json!({
-        "id": node.id().to_string(),
-        "addresses": addresses(&node.local().address),
-        "role": role,
-        "contacts": stats.core.contacts,
-        "records": stats.storage.records,
-        "record_bytes": stats.storage.bytes,
-        "clock_offset": stats.core.clock_offset,
-        "store": node.store_error(),
-    }))
+    }
 }
 
-fn in_words(status: &Value) -> String {
-    let word = |name: &str| match &status[name] {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    let addresses = status["addresses"].as_array().into_iter().flatten();
-    let addresses: Vec<&str> = addresses.filter_map(Value::as_str).collect();
-    format!(
-        "node id   {}\naddress   {}\nrole      {}\ncontacts  {}\nrecords   {} ({} bytes)\nstore     {}",
-        word("id"),
-        addresses.join(", "),
-        word("role"),
-        word("contacts"),
-        word("records"),
-        word("record_bytes"),
-        status["store"].as_str().unwrap_or("works"),
-    )
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  kad-node peers --data /var/lib/kad-node")]
+pub(crate) struct PeersArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+}
+
+pub(crate) async fn peers(args: PeersArgs) -> Result<Answer, Failure> {
+    control::ask_running(&args.node.directory(None)?, &Request::Peers).await
 }

@@ -1,4 +1,4 @@
-//! `provide --stay`: announcements that are made again before they end, and taken back at the end.
+//! `provide --stay`: renews announcements until a signal, and then withdraws them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,73 +6,72 @@ use std::time::Duration;
 use kad_core::Key;
 use kad_node::Node;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::client::with_node;
-use super::lists::Ledger;
-use super::provide::{Announced, ProvideArgs, announce, tell, withdraw_all};
+use super::lists::ItemReporter;
+use super::provide::{Announcement, ProvideArgs, report};
 use super::reply::{Answer, Failure};
 use super::signals::Stop;
 
-/// What could not be announced is tried again after so long: a node that lost everybody is back by then.
+/// Until failed announcements are repeated.
 const RETRY: Duration = Duration::from_secs(60);
 
-pub(crate) async fn stay(args: ProvideArgs, json: bool) -> Result<Answer, Failure> {
-    // From here on a signal is not lost, whatever is under way.
+pub(crate) async fn stay(args: ProvideArgs) -> Result<Answer, Failure> {
+    // Signals are caught from here on.
     let mut stop = Stop::new()?;
-    let (announced, network) = args.read().await?;
-    with_node(&network, None, json, async move |node| {
+    let (announcement, client) = args.read().await?;
+    with_node(&client, async |node| {
         tokio::select! {
-            failed = keep_announced(node, &announced, json) => return Err(failed),
+            failed = renew(node, &announcement) => return Err(failed),
             () = stop.wait() => {}
         }
-        let mut ledger = Ledger::hushed("withdrawing", announced.keys.len(), json);
+        let mut reporter = ItemReporter::of_failures("withdrawing", announcement.keys.len());
         tokio::select! {
-            withdrawn = withdraw_all(node, &announced, |one| tell(&mut ledger, one)) => withdrawn?,
+            withdrawn = announcement.withdraw(node, |one| report(&mut reporter, one)) => withdrawn?,
             signal = stop.signal() => return Err(Failure::ended_by(signal)),
         }
-        ledger.end(json!({ "withdrawn": true }), "keys", "withdrawn")
+        reporter.end(json!({ "withdrawn": true }), "keys", "withdrawn")
     })
     .await
 }
 
-/// Announces everything, again and again; ends only if the node does.
-async fn keep_announced(node: &Node, announced: &Announced, json: bool) -> Failure {
-    // Half of a life is left for what fails.
-    let every = announced.options.ttl / 2;
-    let mut again = Instant::now();
-    let mut missing = BTreeSet::new();
-    let mut first = true;
+/// Announces all keys twice per lifetime, and failed ones more often. Returns only if the node stops.
+async fn renew(node: &Node, announcement: &Announcement) -> Failure {
+    let every = announcement.options.ttl / 2;
+    let mut next = Instant::now();
+    let mut failed: BTreeSet<Key> = BTreeSet::new();
+    let mut is_first = true;
     loop {
         let now = Instant::now();
-        let keys: Vec<Key> = match now >= again {
+        let keys: Vec<Key> = match now >= next {
             true => {
-                again = now + every;
-                announced.keys.clone()
+                next = now + every;
+                announcement.keys.clone()
             }
-            false => missing.iter().copied().collect(),
+            false => failed.iter().copied().collect(),
         };
-        let mut ledger = match first {
-            true => Ledger::new("announcing", keys.len(), json),
-            false => Ledger::hushed("announcing", keys.len(), json),
+        // Later rounds report failures only.
+        let reporter = if is_first {
+            ItemReporter::new
+        } else {
+            ItemReporter::of_failures
         };
-        missing.clear();
-        let done = announce(node, announced, keys, |one| {
+        let mut reporter = reporter("announcing", keys.len());
+        is_first = false;
+        failed.clear();
+        let announcing = announcement.announce(node, keys, |one| {
             if one.outcome.is_err() {
-                missing.insert(one.key);
+                failed.insert(one.key);
             }
-            tell(&mut ledger, one);
+            report(&mut reporter, one);
         });
-        if let Err(failed) = done.await {
-            return failed;
+        if let Err(failure) = announcing.await {
+            return failure;
         }
-        drop(ledger);
-        tracing::info!(keys = announced.keys.len(), missing = missing.len(), "announced");
-        first = false;
-        let next = match missing.is_empty() {
-            true => again,
-            false => again.min(Instant::now() + RETRY),
-        };
-        tokio::time::sleep_until(next).await;
+        tracing::info!(keys = announcement.keys.len(), failed = failed.len(), "announced");
+        drop(reporter);
+        let retry = (!failed.is_empty()).then(|| Instant::now() + RETRY);
+        sleep_until(retry.map_or(next, |retry| retry.min(next))).await;
     }
 }

@@ -1,8 +1,9 @@
-//! FILE or `-`: what is read, and where what is found is written to.
+//! The FILE arguments of commands, where `-` is standard input or output.
 
 use std::fs::Metadata;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
@@ -12,16 +13,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::reply::{self, Failure};
 
-/// What is to be stored: a file, or standard input.
+/// A file to read, or standard input.
 pub(crate) struct Source {
     name: String,
     reader: Pin<Box<dyn AsyncRead + Send>>,
-    /// For a file: a second handle, and what was known of it when it was opened.
+    /// For a regular file: a second handle, and its metadata when it was opened.
     file: Option<(std::fs::File, Metadata)>,
 }
 
 impl Source {
-    /// Opens it, so that a mistake is told before anybody is asked anything.
     pub(crate) async fn open(path: &Path) -> Result<Self, Failure> {
         if path == Path::new("-") {
             return Ok(Self {
@@ -50,7 +50,7 @@ impl Source {
         })
     }
 
-    /// Its size in bytes, for a file.
+    /// Size in bytes of a regular file.
     pub(crate) fn size(&self) -> Option<u64> {
         self.file.as_ref().map(|(_, about)| about.len())
     }
@@ -59,13 +59,13 @@ impl Source {
         &mut self.reader
     }
 
-    /// Reads everything if it is at most `most` bytes. Of more nothing is lost: it can still be read from the beginning.
-    pub(crate) async fn read_small(&mut self, most: usize) -> Result<Option<Vec<u8>>, Failure> {
+    /// Reads everything, if that is at most `limit` bytes. Otherwise the reader starts from the beginning again.
+    pub(crate) async fn read_small(&mut self, limit: usize) -> Result<Option<Vec<u8>>, Failure> {
         let mut bytes = Vec::new();
-        let mut bounded = (&mut self.reader).take(most as u64 + 1);
+        let mut bounded = (&mut self.reader).take(limit as u64 + 1);
         let read = bounded.read_to_end(&mut bytes).await;
         read.map_err(|error| self.failed(&error))?;
-        if bytes.len() <= most {
+        if bytes.len() <= limit {
             return Ok(Some(bytes));
         }
         let rest = std::mem::replace(&mut self.reader, Box::pin(tokio::io::empty()));
@@ -73,36 +73,34 @@ impl Source {
         Ok(None)
     }
 
-    /// What to say if it cannot be read to its end.
-    pub(crate) fn failed(&self, error: &io::Error) -> Failure {
-        unreadable(&self.name, error)
-    }
-
-    /// Reads everything, unless it is more than `most` bytes.
-    pub(crate) async fn read_all(&mut self, most: usize) -> Result<Vec<u8>, Failure> {
-        let read = self.read_small(most).await?;
+    /// Reads everything, and fails if that is more than `limit` bytes.
+    pub(crate) async fn read_all(&mut self, limit: usize) -> Result<Vec<u8>, Failure> {
+        let read = self.read_small(limit).await?;
         read.ok_or_else(|| {
             Failure::usage(format!(
-                "{} has more than the {most} bytes that can be taken here",
+                "{} has more than {limit} bytes, the limit here",
                 self.name
             ))
         })
     }
 
-    /// Warns if a file was changed while it was read: what is stored is then neither its old nor its new content.
+    pub(crate) fn failed(&self, error: &io::Error) -> Failure {
+        unreadable(&self.name, error)
+    }
+
+    /// Warns if a file changed while it was read, so that a mixture of its old and new content may have been stored.
     pub(crate) fn warn_if_changed(&self, bytes: u64) {
         if self.has_changed(bytes) {
             reply::aside(&format!(
-                "warning: {} changed while it was read: {bytes} bytes were stored; if it is complete now, store it again",
+                "warning: {} changed while it was read: {bytes} bytes were stored; store it again once it is complete",
                 self.name
             ));
         }
     }
 
-    /// Whether a file has another size than the bytes that were read, or another modification time than when it was
-    /// opened.
+    /// Whether the size or modification time of a file differs from when it was opened.
     fn has_changed(&self, bytes: u64) -> bool {
-        // The system makes up what is in files without a size, such as those in /proc.
+        // Files in /proc have size 0.
         let Some((file, about)) = self.file.as_ref().filter(|(_, about)| about.len() > 0) else {
             return false;
         };
@@ -113,93 +111,65 @@ impl Source {
 
 fn unreadable(name: &str, error: &io::Error) -> Failure {
     Failure::usage(format!(
-        "{name} cannot be read: {error}; give a file that can, or - for standard input"
+        "{name} cannot be read: {error}; give another file, or - for standard input"
     ))
 }
 
-/// Where what is found goes. A file appears, or is replaced, only once it is whole.
+/// The destination of `-o`. A regular file is created or replaced only once its content is complete.
 pub(crate) enum Sink {
-    /// Standard output.
     Stdout(tokio::io::Stdout),
-    /// A file that is made beside its place.
-    Beside {
-        /// What is written.
+    File {
+        path: PathBuf,
         file: File,
-        /// Removed if it is never kept.
-        temporary: NamedTempFile,
-        /// Its place.
-        place: Place,
+        /// Replaces `path` in the end. `None` for pipes and devices, which are written directly.
+        temporary: Option<NamedTempFile>,
     },
-    /// A pipe or a device, which nothing can be put in place of.
-    Direct {
-        /// What is written.
-        file: File,
-        /// Its name.
-        place: Place,
-    },
-}
-
-/// Where a file goes, and which flag said so.
-pub(crate) struct Place {
-    path: PathBuf,
-    flag: &'static str,
 }
 
 impl Sink {
-    /// Opens it, so that a mistake is reported before the first request. Without a path, or with `-`, standard output.
-    pub(crate) async fn open(path: Option<&Path>) -> Result<Self, Failure> {
-        match path {
-            Some(path) if path != Path::new("-") => Self::of_file(path, "-o"),
-            _ => Ok(Self::Stdout(tokio::io::stdout())),
-        }
-    }
-
-    /// Opens a file that a flag names, so that a mistake is told before anybody is asked anything.
-    pub(crate) fn of_file(path: &Path, flag: &'static str) -> Result<Self, Failure> {
-        let mut place = Place {
-            path: path.to_owned(),
-            flag,
+    /// Opens the destination before the first request, so that errors are reported early. Without a path, or with `-`,
+    /// it is standard output, where JSON would mix with the data.
+    pub(crate) fn open(path: Option<&Path>) -> Result<Self, Failure> {
+        let Some(path) = path.filter(|path| *path != Path::new("-")) else {
+            return match reply::is_json() {
+                true => Err(Failure::usage(
+                    "with --json, standard output has the JSON object; give a file for the data with -o FILE",
+                )),
+                false => Ok(Self::Stdout(tokio::io::stdout())),
+            };
         };
-        let failed = |error: io::Error| place.unwritable(&error);
+        let failed = |error: io::Error| unwritable(path, &error);
         let found = std::fs::metadata(path).ok();
-        if found.as_ref().is_some_and(std::fs::Metadata::is_dir) {
+        if found.as_ref().is_some_and(Metadata::is_dir) {
             return Err(failed(io::Error::other("it is a directory")));
         }
         if found.is_some_and(|found| !found.is_file()) {
-            let file = std::fs::OpenOptions::new()
-                .write(true)
-                .open(path)
-                .map_err(failed)?;
-            return Ok(Self::Direct {
-                file: File::from_std(file),
-                place,
+            let file = std::fs::OpenOptions::new().write(true).open(path);
+            return Ok(Self::File {
+                path: path.to_owned(),
+                file: File::from_std(file.map_err(failed)?),
+                temporary: None,
             });
         }
-        // A link stays a link to what is replaced.
-        place.path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let folder = place
-            .path
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty());
-        let temporary = beside(folder.unwrap_or_else(|| Path::new(".")), place.path.exists())
-            .map_err(|e| place.unwritable(&e))?;
-        let file = temporary.reopen().map_err(|e| place.unwritable(&e))?;
-        Ok(Self::Beside {
-            file: File::from_std(file),
-            temporary,
-            place,
+        // A symbolic link stays, and its target is replaced.
+        let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        let temporary = temporary(&path).map_err(failed)?;
+        Ok(Self::File {
+            path,
+            file: File::from_std(temporary.reopen().map_err(failed)?),
+            temporary: Some(temporary),
         })
     }
 
-    /// The file that is to be made or replaced, if it is one.
+    /// The regular file to create or replace.
     pub(crate) fn path(&self) -> Option<&Path> {
         match self {
-            Self::Beside { place, .. } => Some(&place.path),
-            _ => None,
+            Self::File { path, temporary, .. } => temporary.as_ref().map(|_| path.as_path()),
+            Self::Stdout(_) => None,
         }
     }
 
-    /// What is free on the disk of standard output, if a shell has sent that to a file.
+    /// Free space on the disk, if standard output is redirected to a file.
     pub(crate) fn room(&self) -> Option<u64> {
         let Self::Stdout(out) = self else {
             return None;
@@ -213,72 +183,64 @@ impl Sink {
     pub(crate) fn writer(&mut self) -> &mut (dyn AsyncWrite + Send + Unpin) {
         match self {
             Self::Stdout(out) => out,
-            Self::Beside { file, .. } | Self::Direct { file, .. } => file,
+            Self::File { file, .. } => file,
         }
     }
 
-    /// Writes everything that there is.
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         let written = self.writer().write_all(bytes).await;
         written.map_err(|error| self.failed(&error))
     }
 
-    /// Puts what was written in its place, on the disk.
-    pub(crate) async fn keep(mut self) -> Result<(), Failure> {
+    /// Flushes the data to disk and gives the file its name. It keeps the permissions of a file that it replaces.
+    pub(crate) async fn finish(mut self) -> Result<(), Failure> {
         let flushed = self.writer().flush().await;
         flushed.map_err(|error| self.failed(&error))?;
-        match self {
-            Self::Stdout(_) | Self::Direct { .. } => Ok(()),
-            Self::Beside {
-                file,
-                temporary,
-                place,
-            } => {
-                if let Ok(replaced) = tokio::fs::metadata(&place.path).await {
-                    let kept = file.set_permissions(replaced.permissions()).await;
-                    kept.map_err(|error| place.unwritable(&error))?;
-                }
-                let synced = file.sync_all().await;
-                synced.map_err(|error| place.unwritable(&error))?;
-                temporary
-                    .persist(&place.path)
-                    .map_err(|failed| place.unwritable(&failed.error))?;
-                Ok(())
+        let Self::File {
+            path,
+            file,
+            temporary: Some(temporary),
+        } = self
+        else {
+            return Ok(());
+        };
+        let finishing = async {
+            if let Ok(replaced) = tokio::fs::metadata(&path).await {
+                file.set_permissions(replaced.permissions()).await?;
             }
-        }
+            file.sync_all().await?;
+            temporary.persist(&path).map_err(|failed| failed.error)
+        };
+        finishing
+            .await
+            .map(drop)
+            .map_err(|error| unwritable(&path, &error))
     }
 
-    /// What to say if it cannot be written.
     pub(crate) fn failed(&self, error: &io::Error) -> Failure {
         match self {
             Self::Stdout(_) if error.kind() == io::ErrorKind::BrokenPipe => Failure::unwanted(),
             Self::Stdout(_) => Failure::usage(format!("standard output cannot be written: {error}")),
-            Self::Beside { place, .. } | Self::Direct { place, .. } => place.unwritable(error),
+            Self::File { path, .. } => unwritable(path, error),
         }
     }
 }
 
-/// With the permissions that any new file has, or for its owner only until it gets those of the file that it replaces.
-fn beside(folder: &Path, replaces: bool) -> io::Result<NamedTempFile> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(".kad-node-");
-    #[cfg(unix)]
-    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(if replaces {
-        0o600
-    } else {
-        0o666
-    }));
-    builder.tempfile_in(folder)
+/// A file beside its destination. Unless it replaces another file, it has the permissions of any new file.
+fn temporary(path: &Path) -> io::Result<NamedTempFile> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let mode = if path.exists() { 0o600 } else { 0o666 };
+    tempfile::Builder::new()
+        .prefix(".kad-node-")
+        .permissions(PermissionsExt::from_mode(mode))
+        .tempfile_in(folder.unwrap_or_else(|| Path::new(".")))
 }
 
-impl Place {
-    fn unwritable(&self, error: &io::Error) -> Failure {
-        Failure::usage(format!(
-            "{} cannot be written: {error}; give another name with {}",
-            self.path.display(),
-            self.flag
-        ))
-    }
+fn unwritable(path: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!(
+        "{} cannot be written: {error}; give another file with -o",
+        path.display()
+    ))
 }
 
 #[cfg(test)]
@@ -288,38 +250,38 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_file_is_replaced_once_it_is_whole_and_not_before() {
+    async fn a_file_is_replaced_only_once_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("out");
         fs::write(&path, "old").unwrap();
-        let mut abandoned = Sink::open(Some(&path)).await.unwrap();
+        let mut abandoned = Sink::open(Some(&path)).unwrap();
         abandoned.write(b"half").await.unwrap();
         drop(abandoned);
         assert_eq!(fs::read(&path).unwrap(), b"old");
-        let mut kept = Sink::open(Some(&path)).await.unwrap();
-        kept.write(b"new").await.unwrap();
-        kept.keep().await.unwrap();
+        let mut complete = Sink::open(Some(&path)).unwrap();
+        complete.write(b"new").await.unwrap();
+        complete.finish().await.unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(
             fs::read_dir(dir.path()).unwrap().count(),
             1,
-            "nothing else is left"
+            "the temporary file is gone"
         );
     }
 
     #[tokio::test]
-    async fn devices_are_written_to_and_directories_refused() {
-        let mut null = Sink::open(Some(Path::new("/dev/null"))).await.unwrap();
+    async fn devices_are_written_to_and_directories_are_refused() {
+        let mut null = Sink::open(Some(Path::new("/dev/null"))).unwrap();
         null.write(b"gone").await.unwrap();
-        null.keep().await.unwrap();
+        null.finish().await.unwrap();
         assert!(!fs::metadata("/dev/null").unwrap().is_file());
         let dir = tempfile::tempdir().unwrap();
-        assert!(Sink::open(Some(dir.path())).await.is_err());
-        assert!(Sink::open(Some(&dir.path().join("none/out"))).await.is_err());
+        assert!(Sink::open(Some(dir.path())).is_err());
+        assert!(Sink::open(Some(&dir.path().join("none/out"))).is_err());
     }
 
     #[tokio::test]
-    async fn a_file_that_is_overwritten_while_it_is_read_has_changed() {
+    async fn a_file_that_is_written_while_it_is_read_has_changed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("in");
         fs::write(&path, [7; 10]).unwrap();
@@ -332,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_has_grown_since_it_was_opened_is_read_to_its_end() {
+    async fn a_growing_file_is_read_to_its_end() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::write(&path, [7; 10]).unwrap();
@@ -345,7 +307,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_too_large_is_refused_and_what_fits_is_read() {
+    async fn input_above_the_limit_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("in");
         fs::write(&path, [7; 10]).unwrap();

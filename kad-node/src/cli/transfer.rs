@@ -1,10 +1,10 @@
-//! The bridge from FILE and `-` to files in the network, with progress for whoever watches.
+//! Stores a source and fetches into a sink, with progress.
 
 use std::path::Path;
 
 use kad_net::quic::QuicAddress;
 use kad_node::Node;
-use kad_node::file::{
+use kad_node::files::{
     FetchOptions, FetchedFile, FileOptions, GetFileError, PutFileError, Reference, StoredFile,
 };
 
@@ -12,7 +12,7 @@ use super::progress::Progress;
 use super::reply::Failure;
 use super::streams::{Sink, Source};
 
-/// Stores everything that a source gives.
+/// Stores the content of a source.
 pub(crate) async fn put(
     node: &Node,
     mut source: Source,
@@ -20,7 +20,8 @@ pub(crate) async fn put(
     progress: &Progress,
 ) -> Result<StoredFile<QuicAddress>, Failure> {
     let stored = node
-        .put_file(source.reader(), options, |done| progress.reach(done.bytes, None))
+        .files()
+        .put(source.reader(), options, |done| progress.reach(done.bytes, None))
         .await;
     if let Ok(stored) = &stored {
         source.warn_if_changed(stored.bytes);
@@ -34,8 +35,7 @@ pub(crate) async fn put(
     })
 }
 
-/// Writes what a key names to a file or a stream; every byte is verified before it is written. A file keeps what an
-/// interrupted attempt has fetched.
+/// Fetches a file. A download to a regular file continues where the last attempt was interrupted.
 pub(crate) async fn get(
     node: &Node,
     file: &Reference,
@@ -43,16 +43,16 @@ pub(crate) async fn get(
     mut sink: Sink,
     progress: &Progress,
 ) -> Result<FetchedFile, Failure> {
-    let report = |done: kad_node::file::Progress| progress.reach(done.bytes, done.total);
+    let report = |done: kad_node::files::Progress| progress.reach(done.bytes, done.total);
     if let Some(path) = sink.path().map(Path::to_owned) {
-        // It has a partial file of its own.
+        // `Files::get_to` makes its own partial file.
         drop(sink);
-        let fetched = node.get_file_to(file, path, options, report).await;
+        let fetched = node.files().get_to(file, path, options, report).await;
         return fetched.map_err(unfetched);
     }
     let room = sink.room().unwrap_or(u64::MAX);
     let bounded = options.max_bytes(options.max_bytes.min(room));
-    let fetched = node.get_file(file, sink.writer(), bounded, report).await;
+    let fetched = node.files().get(file, sink.writer(), bounded, report).await;
     let fetched = fetched.map_err(|error| match error {
         GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
             unfetched(GetFileError::DiskFull { bytes, room })
@@ -60,25 +60,31 @@ pub(crate) async fn get(
         GetFileError::Write(error) => sink.failed(&error),
         other => unfetched(other),
     })?;
-    sink.keep().await?;
+    sink.finish().await?;
     Ok(fetched)
 }
 
-/// Why a file was not fetched: by whose fault, in one sentence.
+/// Distinguishes wrong input and local errors, exit status 2, from those of the network.
 pub(crate) fn unfetched(error: GetFileError) -> Failure {
     match error {
-        GetFileError::TooLarge { .. } => Failure::usage(format!(
-            "{error}; allow more with --max-bytes if you want all of it"
-        )),
-        GetFileError::DiskFull { .. } => Failure::usage(format!(
-            "{error}; make space there, or give another place with -o"
-        )),
+        GetFileError::TooLarge { .. } => Failure::usage(format!("{error}; raise the limit with --max-bytes")),
+        GetFileError::DiskFull { .. } => {
+            Failure::usage(format!("{error}; make space there, or give another file with -o"))
+        }
         GetFileError::TinyValues
         | GetFileError::Target { .. }
         | GetFileError::Write(_)
         | GetFileError::Sealed
         | GetFileError::WrongSecret
-        | GetFileError::NotSealed => Failure::usage(error.to_string()),
+        | GetFileError::NotEncrypted => Failure::usage(error.to_string()),
         other => Failure::negative(other.to_string()),
     }
+}
+
+/// Reports data that was written to a file; empty for standard output.
+pub(crate) fn written(output: Option<&Path>, bytes: u64) -> String {
+    let output = output.filter(|path| *path != Path::new("-"));
+    output.map_or_else(String::new, |path| {
+        format!("{bytes} bytes written to {}", path.display())
+    })
 }

@@ -1,21 +1,21 @@
-//! Text of peers, and names of files, on terminals and in lists.
+//! Escapes text from peers, and file names, for terminals and lists.
 
 use std::fmt::{self, Write as _};
 
-/// Bytes that a peer or the name of a file brought, shown in one line that controls no terminal.
+/// Displays bytes in one line without control characters.
 ///
-/// Printable text is shown as it is. In any other, line breaks are `\n` and `\r`, a backslash is `\\`, and each byte of
-/// what is not printable is `\xNN`.
+/// Printable text stays as it is. Other text has the escapes `\n`, `\r` and `\\`, and `\xNN` for each byte that is not
+/// printable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Untrusted<'a>(pub(crate) &'a [u8]);
 
 impl Untrusted<'_> {
-    /// Whether it is shown as it is.
+    /// Whether the text needs no escapes.
     pub(crate) fn is_printable(self) -> bool {
         std::str::from_utf8(self.0).is_ok_and(|text| text.chars().all(is_printable))
     }
 
-    /// With escapes in any case, so that [`unescape`] gives it back.
+    /// The text with escapes, even if it is printable. [`unescape`] reverses this.
     pub(crate) fn escaped(self) -> String {
         let mut text = String::with_capacity(self.0.len());
         for chunk in self.0.utf8_chunks() {
@@ -43,7 +43,7 @@ impl fmt::Display for Untrusted<'_> {
     }
 }
 
-/// Neither controls a terminal nor changes the direction or the lines of the text around it.
+/// Excludes control characters, and those that change the direction or the lines of the surrounding text.
 fn is_printable(character: char) -> bool {
     let is_layout =
         matches!(character, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
@@ -57,7 +57,7 @@ fn push_bytes(text: &mut String, bytes: &[u8]) {
     }
 }
 
-/// The bytes of an escaped text; `None` if it has another escape.
+/// Reverses [`Untrusted::escaped`]. `None` if the text has an unknown escape.
 pub(crate) fn unescape(text: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.iter().copied();
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_controls_a_terminal_is_escaped_and_comes_back() {
+    fn control_characters_are_escaped_and_restored() {
         for (text, shown) in [
             ("Möller \\ Söhne", "Möller \\ Söhne"),
             ("\u{1b}[2Jdone", "\\x1b[2Jdone"),

@@ -1,21 +1,20 @@
-//! `watch`: the versions of a record that belongs to a key, as they come.
+//! `watch`: prints each new version of a mutable record.
 
 use std::time::Duration;
 
 use clap::Args;
-use kad_core::PublicKey;
 use kad_core::record::mutable_key;
 use kad_node::{Change, WatchOptions};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
 use super::client::with_node;
-use super::mutable::parse_salt;
-use super::parse::{date, parse_public_key, parse_span, until};
+use super::mutable::RecordArgs;
+use super::parse::{date, hex, parse_duration, until};
 use super::reply::{self, Answer, Failure};
 use super::untrusted::Untrusted;
 
-/// Characters of a value that a line shows.
+/// Characters of a value that a line of text has.
 const SHOWN: usize = 120;
 
 #[derive(Debug, Args)]
@@ -24,60 +23,56 @@ const SHOWN: usize = 120;
                   kad-node watch PUBLIC_KEY --salt profile --after 7 --count 1 --json --bootstrap 192.0.2.7:4000"
 )]
 pub(crate) struct WatchArgs {
-    /// The owner's public key: 64 hexadecimal digits
-    #[arg(value_parser = parse_public_key)]
-    public_key: PublicKey,
-    /// Which record of this owner
-    #[arg(long, value_name = "NAME", value_parser = parse_salt)]
-    salt: String,
-    /// Tell only of later versions than this
+    #[command(flatten)]
+    record: RecordArgs,
+    /// Print only versions after this one
     #[arg(long, value_name = "N", default_value_t = 0)]
     after: u64,
-    /// End after so many changes [default: go on until interrupted]
+    /// Stop after this many changes [default: run until interrupted]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// The longest wait between two looks while nothing changes
-    #[arg(long, value_name = "SPAN", value_parser = parse_span, default_value = "60s")]
+    /// Longest interval between two reads, while the record does not change
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     every: Duration,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-pub(crate) async fn watch(args: WatchArgs, json: bool) -> Result<Answer, Failure> {
-    let key = mutable_key(&args.public_key, args.salt.as_bytes());
+pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
+    let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
     let options = WatchOptions::default();
     let options = options
         .after(args.after)
         .every(options.soonest.min(args.every), args.every);
-    let (network, identity) = (&args.client.network, args.client.key.as_deref());
-    with_node(network, identity, json, async |node| {
+    let client = &args.client;
+    with_node(client, async |node| {
         let mut watch = node.watch(key, options);
-        let (mut told, mut failing) = (0, false);
-        while args.count.is_none_or(|count| told < count) {
+        let (mut changes, mut is_failing) = (0, false);
+        while args.count.is_none_or(|count| changes < count) {
             match watch.next().await {
                 Some(Ok(change)) => {
-                    failing = false;
-                    told += 1;
-                    reply::try_line(&match json {
-                        true => in_json(&change).to_string(),
-                        false => in_words(&change),
+                    is_failing = false;
+                    changes += 1;
+                    reply::try_line(match reply::is_json() {
+                        true => fields(&change).to_string(),
+                        false => text(&change),
                     })?;
                 }
-                // The next look may fare better; a person is told of the first that does not.
+                // Only the first of several errors in a row is printed.
                 Some(Err(error)) => {
-                    if !std::mem::replace(&mut failing, true) {
+                    if !std::mem::replace(&mut is_failing, true) {
                         reply::aside(&format!("{error}; trying again"));
                     }
                 }
                 None => break,
             }
         }
-        Ok(Answer::new(json!({ "changes": told }), String::new()))
+        Ok(Answer::new(json!({ "changes": changes }), String::new()))
     })
     .await
 }
 
-fn in_json(change: &Change) -> Value {
+fn fields(change: &Change) -> Value {
     let Change::Written(version) = change else {
         return json!({ "seq": change.seq(), "deleted": true });
     };
@@ -90,16 +85,12 @@ fn in_json(change: &Change) -> Value {
     });
     match std::str::from_utf8(&version.value) {
         Ok(text) => fields["value"] = json!(text),
-        Err(_) => {
-            let hex: String = version.value.iter().map(|byte| format!("{byte:02x}")).collect();
-            fields["value_hex"] = json!(hex);
-        }
+        Err(_) => fields["value_hex"] = json!(hex(&version.value)),
     }
     fields
 }
 
-/// One line, in which nothing can reach a terminal raw.
-fn in_words(change: &Change) -> String {
+fn text(change: &Change) -> String {
     let Change::Written(version) = change else {
         return format!("version {} deleted", change.seq());
     };
@@ -110,5 +101,5 @@ fn in_words(change: &Change) -> String {
     }
     let (seq, bytes, expires) = (version.seq, version.value.len(), until(version.expires));
     let shown = Untrusted(shown.as_bytes());
-    format!("version {seq} \"{shown}\", {bytes} bytes, until {expires}")
+    format!("version {seq} \"{shown}\", {bytes} bytes, expires {expires}")
 }

@@ -1,4 +1,4 @@
-//! What a crawl found.
+//! The result of a crawl.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -7,82 +7,82 @@ use std::time::Duration;
 use kad_core::AddressGroups;
 use kad_net::WireAddress;
 
+use super::crawler::{Crawler, State};
 use super::tally::Counted;
-use super::walk::{State, Walk};
 
-/// The largest address groups that are named; of the others only their number is told.
+/// The number of address groups that are listed, largest first.
 pub const MAX_GROUPS: usize = 20;
 
-/// The network as one walk over it saw it.
+/// The result of a crawl.
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct Crawl {
-    /// Members of the network: those that were reached, and this node unless it is read-only.
+    /// Number of servers: the reachable nodes, and this node if it is in server mode.
     pub size: usize,
-    /// Nodes that were heard of, this one not counted.
+    /// Number of known nodes, without this one.
     pub heard: usize,
-    /// Of these, those that are there: they answered or refused.
+    /// Known nodes that have answered or refused.
     pub reachable: usize,
-    /// Of the reachable, those that refused to tell their contacts, or made no sense.
+    /// Reachable nodes that refused to return contacts, or sent an invalid answer.
     pub refused: usize,
-    /// Nodes that answered at none of the addresses that were told of them.
+    /// Known nodes that did not answer at any known address.
     pub dead: usize,
-    /// Nodes of which it was not found out: the dial limits of their host or site were reached, only a node that names
-    /// too many silent ones named them, or the crawl was stopped.
+    /// Known nodes that were not asked: the dial limits of their address group were reached, only a node that names too
+    /// many dead ones named them, or the crawl was stopped.
     pub unknown: usize,
-    /// How often nodes were told of that found no place any more; above 0, the crawl was full and does not cover the
+    /// How often answers had nodes beyond `CrawlOptions::max_nodes`. If it is above 0, the crawl does not cover the
     /// whole network.
     pub left_out: u64,
-    /// Whether it was stopped before its end.
+    /// Whether the crawl was stopped early.
     pub stopped: bool,
-    /// Questions that were sent.
+    /// Requests sent.
     pub requests: u64,
-    /// Of these, those that nobody answered.
+    /// Requests without an answer.
     pub unanswered: u64,
-    /// How long it took.
+    /// Duration of the crawl.
     pub took: Duration,
-    /// Round trips of those that answered.
+    /// Round-trip times to the nodes that answered.
     pub latency: Latency,
-    /// Where the reachable nodes are.
+    /// Address groups of the reachable nodes.
     pub groups: Groups,
-    /// Tables by bucket, from the far half of the space inwards; those in which nobody was told are left out.
+    /// Buckets of all routing tables, the most distant first, without empty ones.
     pub buckets: Vec<BucketCensus>,
 }
 
 impl Crawl {
-    /// Whether everything was seen that could be heard of.
+    /// Whether the state of all known nodes was determined.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         !self.stopped && self.left_out == 0 && self.unknown == 0
     }
 }
 
-/// One bucket of all tables.
+/// One bucket of all routing tables.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[non_exhaustive]
 pub struct BucketCensus {
-    /// Bits that each contact shares with whoever told of it.
+    /// Length in bits of the prefix that its contacts share with the node.
     pub bucket: u32,
-    /// Contacts in it, the mean over all nodes that answered; the one who asks is never told of itself.
+    /// Mean number of contacts over all nodes that answered. They leave out the crawling node.
     pub contacts: f64,
-    /// Contacts whose state was found out.
+    /// Contacts that were found to be alive or dead.
     pub known: u64,
-    /// Of these, those that were dead.
+    /// Dead contacts.
     pub dead: u64,
 }
 
 impl BucketCensus {
-    /// The dead among the contacts whose state was found out, from 0 to 1.
+    /// The share of dead contacts among the known ones, from 0 to 1.
     #[must_use]
     pub fn dead_share(&self) -> f64 {
         self.dead as f64 / self.known.max(1) as f64
     }
 }
 
-/// Round trips, without the time to dial: of each node the fastest.
+/// The shortest round-trip time to each node, without dialling.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Latency {
-    /// In microseconds, the shortest first.
+    /// Microseconds in ascending order.
     sorted: Vec<u32>,
 }
 
@@ -94,13 +94,13 @@ impl Latency {
         Self { sorted }
     }
 
-    /// How many nodes were measured.
+    /// Number of measured nodes.
     #[must_use]
     pub const fn nodes(&self) -> usize {
         self.sorted.len()
     }
 
-    /// The round trip that a share of the nodes does not exceed, by nearest rank; `None` of no nodes.
+    /// The quantile by nearest rank: 0.5 is the median. `None` without measurements.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = (share * self.sorted.len() as f64).ceil() as usize;
@@ -109,8 +109,8 @@ impl Latency {
         Some(Duration::from_micros(u64::from(*micros)))
     }
 
-    /// How many nodes lie below each bound and not below the one before it. The bounds double, from the power of two of
-    /// microseconds above the fastest to the one above the slowest, so there are 33 at most.
+    /// A histogram: the upper bound of each class, and its number of nodes. The bounds are powers of two in
+    /// microseconds, at most 33.
     #[must_use]
     pub fn histogram(&self) -> Vec<(Duration, usize)> {
         let class = |micros: u32| u32::BITS - micros.leading_zeros();
@@ -126,25 +126,25 @@ impl Latency {
     }
 }
 
-/// Where nodes are, by the first of their socket addresses.
+/// Address groups of the nodes, by the first socket address of each.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Groups {
-    /// Nodes on loopback and in private and link-local networks, which have no groups.
+    /// Nodes with loopback, private or link-local addresses, which belong to no group.
     pub private: usize,
-    /// IPv4 /16 and IPv6 /32: what one organisation may own.
+    /// IPv4 /16 and IPv6 /32, typical for one organisation.
     pub wide: GroupSizes,
-    /// IPv4 /24 and IPv6 /48: what one site may own.
+    /// IPv4 /24 and IPv6 /48, typical for one site.
     pub narrow: GroupSizes,
 }
 
-/// How nodes are distributed over address groups of one width.
+/// The distribution of nodes over address groups with one prefix length.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct GroupSizes {
-    /// How many groups there are.
+    /// Number of groups.
     pub distinct: usize,
-    /// The largest groups and how many nodes each has, largest first, at most [`MAX_GROUPS`].
+    /// The [`MAX_GROUPS`] largest groups with their numbers of nodes, largest first.
     pub largest: Vec<(String, usize)>,
 }
 
@@ -178,7 +178,7 @@ impl GroupSizes {
     }
 }
 
-/// The network of an address, as people write it.
+/// The network of an address in CIDR notation.
 fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -192,8 +192,8 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
     }
 }
 
-impl<A: WireAddress> Walk<A> {
-    /// What was found by a node that is a member itself or not.
+impl<A: WireAddress> Crawler<A> {
+    /// The result so far. `member` says whether the crawling node is a server.
     pub(crate) fn report(&self, member: bool, stopped: bool, took: Duration) -> Crawl {
         let count = |state| self.nodes.values().filter(|node| node.state == state).count();
         let (answered, refused) = (count(State::Answered), count(State::Refused));
@@ -219,7 +219,7 @@ impl<A: WireAddress> Walk<A> {
             requests: self.requests,
             unanswered: self.unanswered,
             took,
-            latency: Latency::new(self.nodes.values().filter_map(super::walk::Heard::fastest)),
+            latency: Latency::new(self.nodes.values().filter_map(super::crawler::Heard::fastest)),
             groups: Groups::new(ips),
             buckets: self.tally.buckets().map(census).collect(),
         }
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn round_trips_are_told_by_nearest_rank_and_in_doubling_classes() {
+    fn quantiles_use_the_nearest_rank_and_histograms_powers_of_two() {
         let ms = Duration::from_millis;
         let none = Latency::default();
         assert_eq!((none.quantile(0.5), none.histogram()), (None, Vec::new()));
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_grouped_as_people_write_networks() {
+    fn addresses_are_grouped_by_network() {
         let at = |ip: &str| -> IpAddr { ip.parse().unwrap() };
         let ips = [
             "127.0.0.1",
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_groups_only_the_largest_are_named() {
+    fn only_the_largest_groups_are_listed() {
         let ip = |n: u32| IpAddr::from([44, (n % 100) as u8, (n / 100) as u8, 1]);
         let groups = Groups::new((0..250).map(ip));
         assert_eq!((groups.wide.distinct, groups.narrow.distinct), (100, 250));

@@ -1,35 +1,34 @@
-//! What the tables of the network hold, bucket by bucket, and how much of it is dead.
+//! Counts live and dead contacts in the routing tables of the network, by bucket.
 //!
-//! Whether a contact is alive is often found out after it was told of. What was told until then waits with the contact,
-//! as a number for each bucket, and is counted when its state is known.
+//! A contact is often named before its state is known. Until then, it has a counter for each bucket in which it was
+//! named, and these are added to the totals afterwards.
 
-/// Buckets of a table: as many as an id has bits.
+/// Buckets of a routing table, one for each bit of an id.
 const BUCKETS: usize = kad_core::ID_BITS as usize;
 
-/// How often a contact was told before its state was known, by the bucket of whoever told.
-pub(super) type Tellings = Vec<(u8, u32)>;
+/// How often a contact was named before its state was known, by bucket.
+pub(super) type Mentions = Vec<(u8, u32)>;
 
-/// One more that told of a contact whose state is not known. There is one number for each bucket, so at most 256 of
-/// them.
-pub(super) fn note(tellings: &mut Tellings, bucket: u8) {
-    match tellings.iter_mut().find(|(at, _)| *at == bucket) {
+/// Counts a contact whose state is not known. There are at most 256 counters, one for each bucket.
+pub(super) fn note(mentions: &mut Mentions, bucket: u8) {
+    match mentions.iter_mut().find(|(at, _)| *at == bucket) {
         Some((_, count)) => *count = count.saturating_add(1),
-        None => tellings.push((bucket, 1)),
+        None => mentions.push((bucket, 1)),
     }
 }
 
-/// What was counted in one bucket of all tables.
+/// The counters of one bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counted {
-    /// Contacts told.
+    /// Contacts in answers.
     pub(super) told: u64,
-    /// Of these, those that were found alive.
+    /// Live contacts.
     pub(super) alive: u64,
-    /// And those that were found dead.
+    /// Dead contacts.
     pub(super) dead: u64,
 }
 
-/// All tables together.
+/// The sum over all routing tables.
 #[derive(Debug)]
 pub(super) struct Tally(Box<[Counted; BUCKETS]>);
 
@@ -38,12 +37,12 @@ impl Tally {
         Self(Box::new([Counted::default(); BUCKETS]))
     }
 
-    /// Somebody told of a contact.
+    /// Counts a contact in an answer.
     pub(super) fn told(&mut self, bucket: u8) {
         self.0[usize::from(bucket)].told += 1;
     }
 
-    /// So many told of a contact whose state is known.
+    /// Counts a contact whose state is known, `many` times.
     pub(super) fn count(&mut self, bucket: u8, alive: bool, many: u32) {
         let counted = &mut self.0[usize::from(bucket)];
         match alive {
@@ -52,14 +51,14 @@ impl Tally {
         }
     }
 
-    /// The state of a contact was found out.
-    pub(super) fn settle(&mut self, tellings: Tellings, alive: bool) {
-        for (bucket, many) in tellings {
+    /// Adds the counters of a contact whose state is now known.
+    pub(super) fn settle(&mut self, mentions: Mentions, alive: bool) {
+        for (bucket, many) in mentions {
             self.count(bucket, alive, many);
         }
     }
 
-    /// The buckets that hold anybody, from the far half inwards.
+    /// The buckets with contacts, the most distant first.
     pub(super) fn buckets(&self) -> impl Iterator<Item = (u32, Counted)> {
         let all = (0..).zip(self.0.iter().copied());
         all.filter(|(_, counted)| counted.told > 0)
@@ -71,18 +70,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_told_before_is_counted_once_the_state_is_known() {
-        let (mut tally, mut tellings) = (Tally::new(), Tellings::new());
+    fn a_contact_is_counted_once_its_state_is_known() {
+        let (mut tally, mut mentions) = (Tally::new(), Mentions::new());
         for bucket in [3, 0, 3, 3] {
             tally.told(bucket);
-            note(&mut tellings, bucket);
+            note(&mut mentions, bucket);
         }
         assert!(
             tally
                 .buckets()
                 .all(|(_, counted)| counted.alive + counted.dead == 0)
         );
-        tally.settle(tellings, false);
+        tally.settle(mentions, false);
         tally.told(3);
         tally.count(3, true, 1);
         let counted = |told, alive, dead| Counted { told, alive, dead };

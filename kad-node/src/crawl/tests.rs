@@ -1,4 +1,4 @@
-//! Walks over made-up networks, against somebody who knows everything.
+//! Crawls of synthetic networks, compared with their actual contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
 use kad_core::{Contact, Instant, NodeId, QueryError};
 use proptest::prelude::*;
 
-use super::interview::MAX_QUESTIONS;
-use super::walk::{Question, State, Walk};
+use super::crawler::{Crawler, Question, State};
+use super::table_dump::MAX_QUESTIONS;
 
-/// SplitMix64, so that a run depends on nothing but its seed.
+/// A random number generator (SplitMix64) that depends only on its seed.
 struct Dice(u64);
 
 impl Dice {
@@ -31,7 +31,7 @@ impl Dice {
     }
 }
 
-/// Members whose addresses are their places. The first is the one that walks.
+/// A network in which the address of a node is its index. The first node crawls.
 struct World {
     k: usize,
     tables: Vec<RoutingTable<u32>>,
@@ -40,7 +40,7 @@ struct World {
 }
 
 impl World {
-    /// Everybody has met everybody in an order of their own; then some died.
+    /// Each node has met all others, in a different order. Then some have died.
     fn new(seed: u64, members: usize, k: usize, dead: usize) -> Self {
         let mut dice = Dice(seed);
         let ids: Vec<NodeId> = (0..members).map(|_| dice.id()).collect();
@@ -63,12 +63,12 @@ impl World {
         }
     }
 
-    fn walk(&self, max_nodes: usize) -> Walk<u32> {
+    fn walk(&self, max_nodes: usize) -> Crawler<u32> {
         let contacts = self.tables[0].contacts().map(|entry| *entry.contact);
-        Walk::new(self.tables[0].local(), max_nodes, contacts)
+        Crawler::new(self.tables[0].local(), max_nodes, contacts)
     }
 
-    /// What a member would say: it leaves out the one who asks.
+    /// The answer of a node, without the crawling node.
     fn closer(&self, question: &Question<u32>) -> Vec<Contact<u32>> {
         let mut scratch = ClosestScratch::default();
         let table = &self.tables[question.0.contact.address as usize];
@@ -77,8 +77,8 @@ impl World {
         others.take(self.k).map(|entry| *entry.contact).collect()
     }
 
-    /// Lets a walk go on to its end; questions are answered in an order of the world's own.
-    fn run(&mut self, walk: &mut Walk<u32>, parallel: usize) {
+    /// Completes a crawl. Requests are answered in a random order.
+    fn run(&mut self, walk: &mut Crawler<u32>, parallel: usize) {
         let mut flying = Vec::new();
         loop {
             while flying.len() < parallel
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// Everybody whom the walker can hear of.
+    /// All nodes that the crawl can find.
     fn heard(&self) -> BTreeSet<u32> {
         let mut heard = BTreeSet::new();
         let mut todo = vec![0];
@@ -123,7 +123,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn a_walk_finds_everybody_and_counts_every_table(
+    fn a_crawl_finds_all_nodes_and_counts_all_routing_tables(
         seed in any::<u64>(),
         members in 2..120usize,
         k in 2..24usize,
@@ -142,8 +142,8 @@ proptest! {
         prop_assert_eq!(walk.nodes.len(), heard.len());
 
         let mut tables: BTreeMap<u32, (u64, u64)> = BTreeMap::new();
-        for teller in heard.difference(&world.dead) {
-            let table = &world.tables[*teller as usize];
+        for notifier in heard.difference(&world.dead) {
+            let table = &world.tables[*notifier as usize];
             for entry in table.contacts().filter(|entry| entry.contact.address != 0) {
                 let bucket = entry.contact.id.distance(table.local().to_key()).leading_zeros();
                 let counted = tables.entry(bucket).or_default();
@@ -162,18 +162,18 @@ proptest! {
 }
 
 #[test]
-fn a_node_is_asked_about_as_often_as_its_table_has_buckets() {
+fn a_node_gets_about_one_request_for_each_bucket() {
     let mut world = World::new(1, 1000, 20, 0);
     let mut walk = world.walk(usize::MAX);
     world.run(&mut walk, 32);
     assert_eq!(walk.nodes.len(), 999);
-    // log2(1000 / 20) and 2, 7.6 in all.
+    // log2(1000 / 20) + 2 = 7.6.
     let each = walk.requests as f64 / 999.0;
     assert!((5.0..8.0).contains(&each), "{each}");
 }
 
 #[test]
-fn a_full_walk_follows_nobody_else_and_says_so() {
+fn a_full_crawl_only_counts_further_nodes() {
     let mut world = World::new(2, 100, 8, 0);
     let mut walk = world.walk(30);
     world.run(&mut walk, 8);
@@ -182,21 +182,21 @@ fn a_full_walk_follows_nobody_else_and_says_so() {
     assert!(walk.nodes.values().all(|node| node.state == State::Answered));
 }
 
-/// A walker that knows these contacts.
-fn walker(contacts: impl IntoIterator<Item = Contact<u32>>) -> Walk<u32> {
-    Walk::new(NodeId::default(), usize::MAX, contacts)
+/// A crawl that begins with these contacts.
+fn walker(contacts: impl IntoIterator<Item = Contact<u32>>) -> Crawler<u32> {
+    Crawler::new(NodeId::default(), usize::MAX, contacts)
 }
 
 fn contact(n: u64, address: u32) -> Contact<u32> {
     Contact::new(NodeId::from_limbs([n, 0, 0, 1]), address)
 }
 
-fn state(walk: &Walk<u32>, n: u64) -> State {
+fn state(walk: &Crawler<u32>, n: u64) -> State {
     walk.nodes[&contact(n, 0).id].state
 }
 
 #[test]
-fn one_lost_question_is_no_death_and_who_refuses_is_there() {
+fn a_node_is_dead_after_two_lost_requests_but_not_after_a_refusal() {
     let mut walk = walker([contact(1, 1), contact(2, 2)]);
     let (one, two) = (walk.next().unwrap(), walk.next().unwrap());
     walk.on_failed(one, QueryError::Unanswered);
@@ -211,7 +211,7 @@ fn one_lost_question_is_no_death_and_who_refuses_is_there() {
 }
 
 #[test]
-fn who_falls_silent_in_the_middle_is_alive_all_the_same() {
+fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
     let mut walk = walker([contact(1, 1)]);
     let question = walk.next().unwrap();
     walk.on_told(question, vec![contact(1 << 63, 1)], Duration::from_millis(1));
@@ -229,17 +229,17 @@ fn who_falls_silent_in_the_middle_is_alive_all_the_same() {
 }
 
 #[test]
-fn a_node_that_has_moved_is_found_where_others_saw_it_and_few_places_are_tried() {
+fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let mut walk = walker([contact(1, 1), contact(2, 20)]);
-    let (teller, moved) = (walk.next().unwrap(), walk.next().unwrap());
+    let (notifier, moved) = (walk.next().unwrap(), walk.next().unwrap());
     let places = (20..30).map(|place| contact(2, place));
-    // A teller is believed once, so ten of them tell.
-    walk.on_told(teller, Vec::new(), Duration::from_millis(1));
+    // Only the first answer of a node with a contact counts, so ten nodes name it.
+    walk.on_told(notifier, Vec::new(), Duration::from_millis(1));
     let mut tellers: Vec<_> = (0..10).map(|n| contact(10 + n, 10 + n as u32)).collect();
-    let mut tell = |walk: &mut Walk<u32>, places: Vec<Contact<u32>>| {
+    let mut tell = |walk: &mut Crawler<u32>, places: Vec<Contact<u32>>| {
         for place in places {
-            let teller = tellers.pop().expect("one for each place");
-            let question = Question(super::interview::Interview::new(teller));
+            let notifier = tellers.pop().expect("one for each place");
+            let question = Question(super::table_dump::TableDump::new(notifier));
             walk.on_told(question, vec![place], Duration::from_millis(1));
         }
     };
@@ -258,12 +258,12 @@ fn a_node_that_has_moved_is_found_where_others_saw_it_and_few_places_are_tried()
     assert_eq!(state(&walk, 2), State::Dead);
 
     let mut walk = walker([contact(1, 1), contact(2, 20)]);
-    let (teller, moved) = (walk.next().unwrap(), walk.next().unwrap());
+    let (notifier, moved) = (walk.next().unwrap(), walk.next().unwrap());
     walk.on_failed(moved, QueryError::Unanswered);
     let again = walk.next().unwrap();
     walk.on_failed(again, QueryError::Unanswered);
     assert_eq!(state(&walk, 2), State::Dead);
-    walk.on_told(teller, vec![contact(2, 21)], Duration::from_millis(1));
+    walk.on_told(notifier, vec![contact(2, 21)], Duration::from_millis(1));
     while let Some(question) = walk.next() {
         walk.on_told(question, Vec::new(), Duration::from_millis(1));
     }
@@ -272,8 +272,8 @@ fn a_node_that_has_moved_is_found_where_others_saw_it_and_few_places_are_tried()
 }
 
 #[test]
-fn rations_make_a_walk_slow_and_not_wrong() {
-    // A host takes two questions at a time, and there are three hosts.
+fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
+    // There are three address groups, with two parallel requests each.
     let mut world = World::new(3, 150, 8, 0);
     let mut walk = world.walk(usize::MAX);
     let host = |question: &Question<u32>| question.0.contact.address % 3;
@@ -304,9 +304,9 @@ fn rations_make_a_walk_slow_and_not_wrong() {
 }
 
 #[test]
-fn nodes_that_may_never_be_asked_stay_unknown_and_the_walk_ends() {
+fn nodes_beyond_the_dial_limits_stay_unknown() {
     let mut walk = walker((1..=20).map(|n| contact(n, n as u32)));
-    // Six die at one host; then nobody there is dialled any more.
+    // All are in one address group, which is not dialled any more after six dead nodes.
     let (mut dead, mut steps) = (0, 0);
     while let Some(question) = walk.next() {
         steps += 1;
@@ -323,14 +323,14 @@ fn nodes_that_may_never_be_asked_stay_unknown_and_the_walk_ends() {
 }
 
 #[test]
-fn liars_who_make_nodes_up_cost_a_bounded_number_of_questions() {
-    let mut walk = Walk::new(NodeId::default(), 500, [contact(1, 1)]);
+fn invented_nodes_cost_a_limited_number_of_requests() {
+    let mut walk = Crawler::new(NodeId::default(), 500, [contact(1, 1)]);
     let mut dice = Dice(4);
     let mut questions = 0;
     while let Some(question) = walk.next() {
         questions += 1;
         let near = question.0.contact.id.to_limbs();
-        // Always as near as can be, so that no interview ends before its bound.
+        // Invent the nearest ids, so that each interview reaches its limit.
         let lie = |dice: &mut Dice| {
             let id = NodeId::from_limbs([near[0], near[1], dice.roll(), dice.roll()]);
             Contact::new(id, dice.roll() as u32)
@@ -343,16 +343,16 @@ fn liars_who_make_nodes_up_cost_a_bounded_number_of_questions() {
 }
 
 #[test]
-fn a_node_that_was_heard_of_costs_little_memory() {
-    let entry = size_of::<(NodeId, super::walk::Heard<kad_net::quic::QuicAddress>)>();
+fn a_known_node_takes_at_most_64_bytes() {
+    let entry = size_of::<(NodeId, super::crawler::Heard<kad_net::quic::QuicAddress>)>();
     assert!(entry <= 64, "{entry} bytes");
 }
 
 #[test]
-fn a_liar_costs_a_crawl_a_few_silent_questions_and_hides_nobody() {
+fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
     const LIAR: u32 = 2;
     let mut walk = walker([contact(1, 1), contact(2, LIAR)]);
-    // Far apart, so that each answer reaches another bucket and the interview goes on.
+    // Each answer reaches another bucket, so the interview continues.
     let made_up = |answer: u64| (0..32).map(move |n| contact((1 << 40) + 64 * answer + n, 1000));
     let real = contact((1 << 40) + 64 + 5, 3);
     let (mut flying, mut answers, mut silent) = (Vec::new(), 0, 0);
@@ -369,7 +369,7 @@ fn a_liar_costs_a_crawl_a_few_silent_questions_and_hides_nobody() {
                 answers += 1;
                 walk.on_told(question, made_up(answers).collect(), took);
             }
-            // The honest one answers last, and names a node that the liar has named elsewhere.
+            // The honest node answers last, with the correct address of a node that the malicious one has named too.
             1 if !flying.is_empty() => flying.insert(0, question),
             1 => walk.on_told(question, vec![real], took),
             3 => walk.on_told(question, Vec::new(), took),

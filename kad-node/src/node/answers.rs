@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::Content;
-use kad_core::{Contact, Effort, Key, NodeId, Outcome, PublicKey, QueryId, Record, UnixTime, Verdict};
+use kad_core::{Contact, Key, NodeId, Outcome, PublicKey, QueryId, QueryStats, Record, UnixTime, Verdict};
 
 use crate::NodeError;
 
@@ -15,7 +15,7 @@ pub struct Closest<A> {
     /// At most k contacts, nearest first.
     pub contacts: Vec<Contact<A>>,
     /// Requests and time that the query took.
-    pub effort: Effort,
+    pub effort: QueryStats,
 }
 
 /// A peer's answer to PING.
@@ -33,7 +33,7 @@ pub struct Pong<A> {
 /// A node's answer to FIND_NODE.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Told<A> {
+pub struct PeerContacts<A> {
     /// The contacts that it knows nearest to the target, at most [`MAX_CLOSER`](kad_core::MAX_CLOSER); nearest first,
     /// if it follows the protocol.
     pub contacts: Vec<Contact<A>>,
@@ -41,15 +41,14 @@ pub struct Told<A> {
     pub took: Duration,
 }
 
-impl<A> Told<A> {
+impl<A> PeerContacts<A> {
     /// Converts the outcome of a [`Command::Ask`](kad_core::Command::Ask).
     pub(crate) fn of(outcome: Outcome<A>) -> Result<Self, NodeError> {
         match outcome {
-            Outcome::Told { closer, took } => Ok(Self {
+            Outcome::Contacts { closer, took } => Ok(Self {
                 contacts: closer,
                 took,
             }),
-            Outcome::Failed(why) => Err(why.into()),
             _ => Err(NodeError::Stopped),
         }
     }
@@ -66,12 +65,12 @@ pub struct Value {
     /// When the copy that was read expires.
     pub expires: UnixTime,
     /// Requests and time that the query took.
-    pub effort: Effort,
+    pub effort: QueryStats,
 }
 
 impl Value {
     /// Reads an immutable record.
-    pub(super) fn of(record: &Record, effort: Effort) -> Self {
+    pub(super) fn of(record: &Record, effort: QueryStats) -> Self {
         Self {
             bytes: record.value(),
             content: record.content(),
@@ -100,7 +99,7 @@ pub struct Stored<A> {
     /// When it ends.
     pub expires: UnixTime,
     /// Requests and time until then.
-    pub effort: Effort,
+    pub effort: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the nearest
     /// nodes had answered, an [`Event::Placed`](kad_core::Event::Placed) with this id reports the final result.
     pub query: QueryId,
@@ -129,7 +128,7 @@ pub struct Mutable {
     /// Number of holders that answered. Some may have had an older version.
     pub holders: usize,
     /// Requests and time that the query took.
-    pub effort: Effort,
+    pub effort: QueryStats,
 }
 
 /// A provider of the content that a key names.

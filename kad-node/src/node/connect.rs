@@ -1,4 +1,7 @@
 //! Connections of applications to a peer, given only its id.
+//!
+//! A peer behind a NAT lists its relays in its peer record (`connectivity/peer_record.rs`). This module looks that
+//! record up and caches it; `kad-net/src/peer/connect.rs` then dials, connects through a relay and punches holes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -7,25 +10,24 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use kad_core::{Command, Contact, Event, NodeId, Outcome};
-use kad_net::card::Card;
 use kad_net::nat::candidates::{Candidate, CandidateKind};
+use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    self, Connection, Listener, PathReport, Protocol, QuicAddress, QuicTransport, Witnessed,
+    self, AddressHints, Connection, Listener, PathReport, Protocol, QuicAddress, QuicTransport,
 };
 use kad_net::{Transport as _, WireAddress as _};
 use tokio::sync::{broadcast::error::RecvError, watch};
 use tokio::time::{Instant, timeout};
 
 use super::{Inner, Node, Provider};
-use crate::NodeError;
-#[cfg(feature = "mdns")]
-use crate::discovery::Neighbourhood;
+use crate::error::NodeError;
+use crate::peer::NeighbourAddresses;
 
 /// How long a peer record is cached, so that consecutive connections need one lookup.
 const CACHE_DURATION: Duration = Duration::from_secs(60);
 
 /// Peer records in the cache. When it is full, the one that was read first is dropped.
-const MAX_CARDS: usize = 256;
+const MAX_PEER_RECORDS: usize = 256;
 
 /// Timeout for a peer in the local network.
 const NEAR: Duration = Duration::from_secs(1);
@@ -43,13 +45,13 @@ pub enum ConnectError {
         "the node {id} was not found: check the id, that it runs, and that it has joined the same network"
     )]
     NotFound {
-        /// Who was looked for.
+        /// The peer that was looked up.
         id: NodeId,
     },
     /// The peer has announced that it stops.
     #[error("the node {id} has stopped: start it, or wait until it publishes its addresses again")]
     Stopped {
-        /// Who was looked for.
+        /// The peer that was looked up.
         id: NodeId,
     },
     /// The lookup of the peer failed.
@@ -99,40 +101,35 @@ impl From<&Provider> for Destination {
 
 /// The parts of a QUIC node that connections of applications use.
 pub(crate) struct Applications {
-    pub(crate) transport: Arc<QuicTransport>,
-    #[cfg(feature = "mdns")]
-    pub(crate) neighbourhood: Option<Neighbourhood>,
-    cards: Mutex<Cards>,
+    transport: Arc<QuicTransport>,
+    neighbour_addresses: NeighbourAddresses,
+    peer_records: Mutex<PeerRecords>,
     /// Peers whose records are read again when the path is lost; limited by the connections of the transport.
     followed: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Applications {
-    pub(crate) fn new(
-        transport: Arc<QuicTransport>,
-        #[cfg(feature = "mdns")] neighbourhood: Option<Neighbourhood>,
-    ) -> Self {
+    pub(crate) fn new(transport: Arc<QuicTransport>, neighbour_addresses: NeighbourAddresses) -> Self {
         Self {
             transport,
-            #[cfg(feature = "mdns")]
-            neighbourhood,
-            cards: Mutex::default(),
+            neighbour_addresses,
+            peer_records: Mutex::default(),
             followed: Mutex::default(),
         }
     }
 
-    fn cards(&self) -> MutexGuard<'_, Cards> {
+    fn peer_records(&self) -> MutexGuard<'_, PeerRecords> {
         // Nothing panics while it is locked.
-        self.cards.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn followed(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn witnessed(&self, peer: &NodeId, found: &Found) -> Witnessed {
-        Witnessed {
-            heard: self.heard(peer),
+    fn hints(&self, peer: &NodeId, found: &Found) -> AddressHints {
+        AddressHints {
+            heard: (self.neighbour_addresses)(peer),
             hosts: found.hosts.clone(),
         }
     }
@@ -144,43 +141,31 @@ impl Applications {
         found: &Found,
         protocol: Protocol,
     ) -> Result<Connection, quic::ConnectError> {
-        let witnessed = self.witnessed(&to, found);
+        let hints = self.hints(&to, found);
         let transport = &self.transport;
         transport
-            .connect_witnessed(to, &found.card, &witnessed, protocol)
+            .connect_with_hints(to, &found.peer_record, &hints, protocol)
             .await
     }
 
     /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first, as firewalls
     /// evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
-        if let Some(near) = QuicAddress::new(&self.heard(id)) {
+        if let Some(near) = QuicAddress::new(&(self.neighbour_addresses)(id)) {
             // A failure does not matter: the peer is also looked up.
             let _ = timeout(NEAR, self.transport.identify(&near)).await;
         }
-    }
-
-    /// The addresses that mDNS has for a peer.
-    fn heard(&self, id: &NodeId) -> Vec<SocketAddr> {
-        #[cfg(feature = "mdns")]
-        if let Some(neighbourhood) = &self.neighbourhood {
-            let neighbours = neighbourhood.lock().unwrap_or_else(PoisonError::into_inner);
-            return neighbours.addresses(id);
-        }
-        #[cfg(not(feature = "mdns"))]
-        let _ = id;
-        Vec::new()
     }
 }
 
 /// Recently read peer records.
 #[derive(Debug, Default)]
-struct Cards(BTreeMap<NodeId, (Instant, Found)>);
+struct PeerRecords(BTreeMap<NodeId, (Instant, Found)>);
 
 /// A peer record completed with other known addresses, and the IP addresses at which other nodes know the peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Found {
-    card: Card<QuicAddress>,
+    peer_record: PeerRecord<QuicAddress>,
     hosts: Vec<IpAddr>,
 }
 
@@ -189,7 +174,7 @@ impl Found {
     fn at(contact: Contact<QuicAddress>) -> Self {
         Self {
             hosts: hosts(Some(&contact)),
-            card: completed(Card::default(), Some(contact), &[]),
+            peer_record: completed(PeerRecord::default(), Some(contact), &[]),
         }
     }
 }
@@ -200,7 +185,7 @@ fn hosts(contact: Option<&Contact<QuicAddress>>) -> Vec<IpAddr> {
     sockets.map(SocketAddr::ip).collect()
 }
 
-impl Cards {
+impl PeerRecords {
     fn get(&self, id: &NodeId, now: Instant) -> Option<Found> {
         let (read, found) = self.0.get(id)?;
         (now.saturating_duration_since(*read) < CACHE_DURATION).then(|| found.clone())
@@ -211,7 +196,7 @@ impl Cards {
     }
 
     fn note(&mut self, id: NodeId, now: Instant, found: Found) {
-        if self.0.len() >= MAX_CARDS && !self.0.contains_key(&id) {
+        if self.0.len() >= MAX_PEER_RECORDS && !self.0.contains_key(&id) {
             let oldest = self.0.iter().min_by_key(|(_, (read, _))| *read);
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.0.remove(&oldest);
@@ -246,7 +231,7 @@ impl Node<QuicAddress> {
         if peer == self.id() {
             return Err(quic::ConnectError::Ourselves.into());
         }
-        let known = applications.cards().get(&peer, Instant::now());
+        let known = applications.peer_records().get(&peer, Instant::now());
         if let Some(found) = &known {
             match applications.connect(peer, found, protocol.clone()).await {
                 Err(quic::ConnectError::Unreachable { reason }) => {
@@ -255,7 +240,7 @@ impl Node<QuicAddress> {
                 reached => return Ok(self.follow(applications, reached?)),
             }
         }
-        applications.cards().forget(&peer);
+        applications.peer_records().forget(&peer);
         let mut looking_up = std::pin::pin!(self.found(applications, peer));
         let answers = std::pin::pin!(self.answers_at(peer, address));
         let found = match select(answers, &mut looking_up).await {
@@ -280,7 +265,7 @@ impl Node<QuicAddress> {
         let connection = applications.connect(peer, &found, protocol).await;
         if connection.is_err() {
             // Do not cache addresses that do not work.
-            applications.cards().forget(&peer);
+            applications.peer_records().forget(&peer);
         }
         Ok(self.follow(applications, connection?))
     }
@@ -300,12 +285,12 @@ impl Node<QuicAddress> {
     /// # Errors
     /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if its record says that
     /// it has stopped.
-    pub async fn card(&self, peer: NodeId) -> Result<Card<QuicAddress>, ConnectError> {
+    pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<QuicAddress>, ConnectError> {
         let applications = self.applications()?;
         if peer == self.id() {
             return Err(quic::ConnectError::Ourselves.into());
         }
-        Ok(self.found(applications, peer).await?.card)
+        Ok(self.found(applications, peer).await?.peer_record)
     }
 
     /// Accepts the connections that peers open for this protocol, until the listener is dropped.
@@ -317,7 +302,11 @@ impl Node<QuicAddress> {
     }
 
     fn applications(&self) -> Result<&Applications, ConnectError> {
-        self.inner.doors.applications.as_ref().ok_or(ConnectError::NoQuic)
+        self.inner
+            .transport
+            .applications
+            .as_ref()
+            .ok_or(ConnectError::NoQuic)
     }
 
     /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
@@ -352,7 +341,7 @@ impl Node<QuicAddress> {
 
     /// The addresses of a peer, from the cache or from a lookup.
     async fn found(&self, applications: &Applications, peer: NodeId) -> Result<Found, ConnectError> {
-        if let Some(known) = applications.cards().get(&peer, Instant::now()) {
+        if let Some(known) = applications.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
         let (found, ()) = tokio::join!(
@@ -360,17 +349,19 @@ impl Node<QuicAddress> {
             applications.dial_neighbour(&peer)
         );
         let found = found?;
-        applications.cards().note(peer, Instant::now(), found.clone());
+        applications
+            .peer_records()
+            .note(peer, Instant::now(), found.clone());
         Ok(found)
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
     async fn look_for(&self, applications: &Applications, id: NodeId) -> Result<Found, ConnectError> {
-        let heard = applications.heard(&id);
-        let located = self.inner.asker.ask(Command::Locate { id }).await;
+        let heard = (applications.neighbour_addresses)(&id);
+        let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
-            Ok((Outcome::Located { closest, card }, _)) => {
-                (closest.into_iter().find(|contact| contact.id == id), card)
+            Ok((Outcome::Located { closest, peer_record }, _)) => {
+                (closest.into_iter().find(|contact| contact.id == id), peer_record)
             }
             Ok(_) => return Err(NodeError::Stopped.into()),
             // Without a route to the internet, mDNS may still find the peer.
@@ -379,14 +370,14 @@ impl Node<QuicAddress> {
         };
         // This node's own store may have a record that has been denied since.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
-        let written = record.and_then(|record| Card::of(&record, self.inner.scope));
-        let has_stopped = written.as_ref().is_some_and(Card::is_nowhere);
+        let written = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
+        let has_stopped = written.as_ref().is_some_and(PeerRecord::is_nowhere);
         let hosts = hosts(contact.as_ref());
-        let card = completed(written.unwrap_or_default(), contact, &heard);
-        match (card.is_nowhere(), has_stopped) {
+        let peer_record = completed(written.unwrap_or_default(), contact, &heard);
+        match (peer_record.is_nowhere(), has_stopped) {
             (true, true) => Err(ConnectError::Stopped { id }),
             (true, false) => Err(ConnectError::NotFound { id }),
-            _ => Ok(Found { card, hosts }),
+            _ => Ok(Found { peer_record, hosts }),
         }
     }
 }
@@ -401,12 +392,12 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
         let Ok(applications) = node.applications() else {
             return;
         };
-        applications.cards().forget(&peer);
+        applications.peer_records().forget(&peer);
         // A failed lookup is repeated in the next round.
         if let Ok(found) = node.found(applications, peer).await {
-            let witnessed = applications.witnessed(&peer, &found);
+            let hints = applications.hints(&peer, &found);
             let transport = &applications.transport;
-            transport.update_card(peer, &found.card, &witnessed);
+            transport.update_peer_record(peer, &found.peer_record, &hints);
         }
         drop(node);
         // The loop condition checks whether there is a path.
@@ -415,7 +406,7 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
     if let Some(applications) = node
         .upgrade()
         .as_ref()
-        .and_then(|node| node.doors.applications.as_ref())
+        .and_then(|node| node.transport.applications.as_ref())
     {
         applications.followed().remove(&peer);
     }
@@ -423,24 +414,28 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
 
 /// Adds the address at which the peer has answered and its mDNS addresses to its peer record.
 fn completed(
-    mut card: Card<QuicAddress>,
+    mut peer_record: PeerRecord<QuicAddress>,
     contact: Option<Contact<QuicAddress>>,
     heard: &[SocketAddr],
-) -> Card<QuicAddress> {
+) -> PeerRecord<QuicAddress> {
     let answered = contact
         .iter()
         .flat_map(|contact| contact.address.sockets())
         .map(|address| (*address, CandidateKind::Verified));
     let heard = heard.iter().map(|address| (*address, CandidateKind::Lan));
     for (address, kind) in answered.chain(heard) {
-        if card.candidates.iter().all(|known| known.address != address) {
+        if peer_record
+            .candidates
+            .iter()
+            .all(|known| known.address != address)
+        {
             // They are more reliable than the addresses in the record, the last of which is dropped if there are too
             // many.
-            card.candidates.insert(0, Candidate { address, kind });
+            peer_record.candidates.insert(0, Candidate { address, kind });
         }
     }
-    card.serves |= contact.is_some();
-    card
+    peer_record.serves |= contact.is_some();
+    peer_record
 }
 
 #[cfg(test)]
@@ -453,38 +448,45 @@ mod tests {
 
     #[test]
     fn peer_records_are_cached_for_a_minute_and_up_to_a_limit() {
-        let (mut cards, begin) = (Cards::default(), Instant::now());
-        cards.note(id(1), begin, Found::default());
-        assert!(cards.get(&id(1), begin + Duration::from_secs(59)).is_some());
-        assert!(cards.get(&id(1), begin + CACHE_DURATION).is_none());
+        let (mut peer_records, begin) = (PeerRecords::default(), Instant::now());
+        peer_records.note(id(1), begin, Found::default());
+        assert!(
+            peer_records
+                .get(&id(1), begin + Duration::from_secs(59))
+                .is_some()
+        );
+        assert!(peer_records.get(&id(1), begin + CACHE_DURATION).is_none());
         for n in 0..1000_u16 {
             let [high, low] = n.to_be_bytes();
             let mut secret = [high; 32];
             secret[0] = low;
             let id = kad_core::Keypair::from_secret(&secret).node_id();
-            cards.note(id, begin + Duration::from_millis(n.into()), Found::default());
+            peer_records.note(id, begin + Duration::from_millis(n.into()), Found::default());
         }
-        assert_eq!(cards.0.len(), MAX_CARDS);
-        assert!(cards.get(&id(1), begin).is_none(), "the oldest is dropped first");
+        assert_eq!(peer_records.0.len(), MAX_PEER_RECORDS);
+        assert!(
+            peer_records.get(&id(1), begin).is_none(),
+            "the oldest is dropped first"
+        );
     }
 
     #[test]
     fn a_peer_record_is_completed_with_verified_and_mdns_addresses() {
         let contact: QuicAddress = "8.8.8.8:4001".parse().unwrap();
         let near: SocketAddr = "192.168.1.7:4001".parse().unwrap();
-        let written = Card {
+        let written = PeerRecord {
             candidates: vec![Candidate {
                 address: "8.8.8.8:4001".parse().unwrap(),
                 kind: CandidateKind::Observed,
             }],
-            ..Card::default()
+            ..PeerRecord::default()
         };
-        let card = completed(
+        let peer_record = completed(
             written.clone(),
             Some(Contact::new(id(1), contact.clone())),
             &[near],
         );
-        let candidates: Vec<_> = (card.candidates.iter())
+        let candidates: Vec<_> = (peer_record.candidates.iter())
             .map(|candidate| (candidate.kind, candidate.address.to_string()))
             .collect();
         assert_eq!(
@@ -494,9 +496,9 @@ mod tests {
                 (CandidateKind::Observed, "8.8.8.8:4001".to_owned()),
             ]
         );
-        assert!(card.serves);
+        assert!(peer_record.serves);
         assert_eq!(completed(written.clone(), None, &[]), written);
-        let only_contact = completed(Card::default(), Some(Contact::new(id(1), contact)), &[]);
+        let only_contact = completed(PeerRecord::default(), Some(Contact::new(id(1), contact)), &[]);
         assert_eq!(only_contact.candidates[0].kind, CandidateKind::Verified);
     }
 }

@@ -1,7 +1,7 @@
 //! Lookup of one node by its id.
 
-use kad_core::{Command, Contact, Effort, NodeId, Outcome, UnixTime};
-use kad_net::card::Card;
+use kad_core::{Command, Contact, NodeId, Outcome, QueryStats, UnixTime};
+use kad_net::peer_record::PeerRecord;
 
 use super::Node;
 use crate::NodeError;
@@ -9,16 +9,16 @@ use crate::NodeError;
 /// The addresses of a node, as reported by others. Only a handshake verifies them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Whereabouts<A> {
+pub struct NodeAddresses<A> {
     /// The node itself, if it answered during the lookup: it is in server mode and can be dialled there.
     pub contact: Option<Contact<A>>,
-    /// The newest peer record that the nodes nearest to its id hold. If it [has no addresses](Card::is_nowhere), the
-    /// node has announced that it stops.
-    pub card: Option<Card<A>>,
+    /// The newest peer record that the nodes nearest to its id hold. If it [has no addresses](PeerRecord::is_nowhere),
+    /// the node has announced that it stops.
+    pub peer_record: Option<PeerRecord<A>>,
     /// When the peer record expires.
     pub expires: Option<UnixTime>,
     /// Requests and time that the lookup took.
-    pub effort: Effort,
+    pub effort: QueryStats,
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -27,20 +27,22 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// As for [`closest`](Self::closest).
-    pub async fn find_node(&self, id: NodeId) -> Result<Option<Whereabouts<A>>, NodeError> {
-        let (outcome, effort) = self.inner.asker.ask(Command::Locate { id }).await?;
-        let Outcome::Located { closest, card } = outcome else {
+    pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses<A>>, NodeError> {
+        let (outcome, effort) = self.inner.engine.ask(Command::Locate { id }).await?;
+        let Outcome::Located { closest, peer_record } = outcome else {
             return Err(NodeError::Stopped);
         };
         let contact = closest.into_iter().find(|contact| contact.id == id);
         let scope = self.inner.scope;
-        let read = card.and_then(|record| Some((Card::of(&record, scope)?, record.expiry())));
-        let (card, expires) = read.unzip();
-        Ok((contact.is_some() || card.is_some()).then_some(Whereabouts {
-            contact,
-            card,
-            expires,
-            effort,
-        }))
+        let read = peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));
+        let (peer_record, expires) = read.unzip();
+        Ok(
+            (contact.is_some() || peer_record.is_some()).then_some(NodeAddresses {
+                contact,
+                peer_record,
+                expires,
+                effort,
+            }),
+        )
     }
 }

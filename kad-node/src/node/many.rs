@@ -12,14 +12,16 @@ mod bulks;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Effort, Key, Keypair, Kind, Outcome, Placement, QueryId, Read, Record, RecordError};
+use kad_core::{
+    Command, Key, Keypair, Kind, Outcome, Placement, QueryId, QueryStats, Read, Record, RecordError,
+};
 use kad_net::WireAddress;
 
 use self::bulks::bulks;
 use super::records::{Announcer, check_stored};
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
-use crate::driver::unix_now;
+use crate::clock::unix_now;
 
 /// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and signatures.
 const MAX_HELD: usize = 16_384;
@@ -39,7 +41,7 @@ const CREATED_PER_YIELD: usize = 32;
 /// The outcome for one of many keys.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct OneOfMany<T> {
+pub struct KeyOutcome<T> {
     /// The index of the key in the input, from 0.
     pub position: u64,
     /// The key.
@@ -67,7 +69,7 @@ type Numbered = (u64, Record);
 
 /// The outcomes of a bulk, and the records that need lookups of their own.
 struct Bulk<A> {
-    outcomes: Vec<OneOfMany<Stored<A>>>,
+    outcomes: Vec<KeyOutcome<Stored<A>>>,
     alone: Vec<Numbered>,
     requests: u64,
 }
@@ -91,7 +93,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         values: impl IntoIterator<Item = V, IntoIter: Send> + Send,
         options: PutOptions,
-        done: impl FnMut(OneOfMany<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         let rules = *self.rules();
         let records = values.into_iter().map(move |value| {
@@ -113,7 +115,7 @@ impl<A: WireAddress> Node<A> {
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
         payload: &[u8],
         options: PutOptions,
-        done: impl FnMut(OneOfMany<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         let announcer = Announcer::new(self, provider, payload, options.ttl).await;
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
@@ -128,7 +130,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         provider: &Keypair,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        done: impl FnMut(OneOfMany<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
@@ -148,7 +150,7 @@ impl<A: WireAddress> Node<A> {
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        mut done: impl FnMut(OneOfMany<Option<Value>>) + Send,
+        mut done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         let reads = stream::iter((0..).zip(keys))
             .map(|(position, key)| async move {
@@ -168,7 +170,7 @@ impl<A: WireAddress> Node<A> {
             });
             report.queries += 1;
             report.add(
-                OneOfMany {
+                KeyOutcome {
                     position,
                     key,
                     outcome,
@@ -183,7 +185,7 @@ impl<A: WireAddress> Node<A> {
         &self,
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
         options: PutOptions,
-        mut done: impl FnMut(OneOfMany<Stored<A>>) + Send,
+        mut done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         options.check()?;
         let mut records = (0..).zip(records);
@@ -204,7 +206,7 @@ impl<A: WireAddress> Node<A> {
                     Err(error) => {
                         let outcome = Err(error);
                         report.add(
-                            OneOfMany {
+                            KeyOutcome {
                                 position,
                                 key,
                                 outcome,
@@ -236,7 +238,7 @@ impl<A: WireAddress> Node<A> {
         bulks: Vec<Vec<Numbered>>,
         options: PutOptions,
         report: &mut ManyReport,
-        done: &mut (impl FnMut(OneOfMany<Stored<A>>) + Send),
+        done: &mut (impl FnMut(KeyOutcome<Stored<A>>) + Send),
     ) -> Result<Vec<Numbered>, NodeError> {
         let storing = stream::iter(bulks)
             .map(|bulk| self.store_bulk(bulk, options))
@@ -259,13 +261,13 @@ impl<A: WireAddress> Node<A> {
         records: Vec<Numbered>,
         options: PutOptions,
         report: &mut ManyReport,
-        done: &mut (impl FnMut(OneOfMany<Stored<A>>) + Send),
+        done: &mut (impl FnMut(KeyOutcome<Stored<A>>) + Send),
     ) -> Result<(), NodeError> {
         let storing = stream::iter(records)
             .map(|(position, record)| async move {
                 let key = record.key();
                 let outcome = self.store(record, options.settle(true)).await;
-                OneOfMany {
+                KeyOutcome {
                     position,
                     key,
                     outcome,
@@ -288,11 +290,11 @@ impl<A: WireAddress> Node<A> {
             records: records.iter().map(|(_, record)| record.clone()).collect(),
             keep: options.keep,
         };
-        let (query, placements, effort) = match self.inner.asker.query(command).await {
+        let (query, placements, effort) = match self.inner.engine.query(command).await {
             Ok((query, Outcome::StoredMany { placements }, effort)) => (query, placements, effort),
             answer => {
                 let error = answer.err().unwrap_or(NodeError::Stopped);
-                let failed = |(position, record): Numbered| OneOfMany {
+                let failed = |(position, record): Numbered| KeyOutcome {
                     position,
                     key: record.key(),
                     outcome: Err(error.clone()),
@@ -312,7 +314,7 @@ impl<A: WireAddress> Node<A> {
         for ((position, record), placement) in records.into_iter().zip(placements) {
             match placement.alone {
                 true => bulk.alone.push((position, record)),
-                false => bulk.outcomes.push(OneOfMany {
+                false => bulk.outcomes.push(KeyOutcome {
                     position,
                     key: record.key(),
                     outcome: stored(&record, placement, (query, effort), options),
@@ -325,7 +327,7 @@ impl<A: WireAddress> Node<A> {
 
 impl ManyReport {
     /// Counts and reports an outcome. Fails if the node has stopped, which ends the whole call.
-    fn add<T>(&mut self, one: OneOfMany<T>, done: &mut impl FnMut(OneOfMany<T>)) -> Result<(), NodeError> {
+    fn add<T>(&mut self, one: KeyOutcome<T>, done: &mut impl FnMut(KeyOutcome<T>)) -> Result<(), NodeError> {
         if let Err(NodeError::Stopped) = one.outcome {
             return Err(NodeError::Stopped);
         }
@@ -339,7 +341,7 @@ impl ManyReport {
 fn stored<A: WireAddress>(
     record: &Record,
     placement: Placement<A>,
-    (query, effort): (QueryId, Effort),
+    (query, effort): (QueryId, QueryStats),
     options: PutOptions,
 ) -> Result<Stored<A>, NodeError> {
     let Placement {

@@ -5,11 +5,11 @@ use std::sync::{MutexGuard, PoisonError};
 use std::time::Instant;
 
 use kad_core::record::{mutable_key, precedence};
-use kad_core::{Effort, Key, Keypair, Kind, MutableVersion, PublicKey, QueryError, Read, Record};
+use kad_core::{Key, Keypair, Kind, MutableVersion, PublicKey, QueryError, QueryStats, Read, Record};
 
 use super::records::{PutOptions, check_quorum, reported};
 use super::{Mutable, Node, Seen, Stored};
-use crate::driver::unix_now;
+use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
 /// How to write a mutable record.
@@ -32,7 +32,7 @@ pub(super) struct Newest {
     pub(super) record: Option<Record>,
     /// Number of holders that answered.
     pub(super) holders: usize,
-    pub(super) effort: Effort,
+    pub(super) effort: QueryStats,
 }
 
 impl<A: kad_net::WireAddress> Node<A> {
@@ -44,7 +44,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another version than expected,
-    /// or another value with the same version; [`NodeError::TooOften`] if it is written faster than holders accept.
+    /// or another value with the same version; [`NodeError::RateLimited`] if it is written faster than holders accept.
     pub async fn put_mutable(
         &self,
         owner: &Keypair,
@@ -78,7 +78,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(&owner.public(), salt);
         let before = self.known(key, self.inner.quorum).await?;
-        let current = before.as_ref().map_or(0, Record::seq);
+        let current = before.as_ref().map_or(0, |record| record.seq());
         if options.expected.is_some_and(|expected| expected < current) {
             return Err(NodeError::Conflict { current });
         }
@@ -86,7 +86,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         // The previous version may be dated ahead of this clock, and the new one must not expire earlier.
         let issued = before
             .as_ref()
-            .and_then(Record::issued)
+            .and_then(|record| record.issued())
             .map_or(now, |issued| issued.max(now));
         let expiry = match (value, &before) {
             (None, _) => issued + rules.max_lifetime,
@@ -118,7 +118,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             }
         }
         // Nodes that say that they are no holder count like unreachable ones.
-        let holders = refused.iter().filter(|(_, verdict)| !verdict.is_no_holder());
+        let holders = refused.iter().filter(|(_, verdict)| !verdict.declines_key());
         let wanted = match options.expected {
             Some(_) => put
                 .quorum

@@ -42,7 +42,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     async fn seen_by(&self, contact: Contact<A>) -> Option<A> {
-        let pong = self.inner.asker.ask(Command::Ping { contact });
+        let pong = self.inner.engine.ask(Command::Ping { contact });
         match tokio::time::timeout(PATIENCE, pong).await.ok()?.ok()? {
             (Outcome::Pong { observed, .. }, _) => Some(observed),
             _ => None,

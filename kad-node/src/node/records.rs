@@ -4,17 +4,25 @@ mod announcer;
 
 use std::time::Duration;
 
+use kad_core::record::immutable_key;
 use kad_core::{
-    Command, Contact, Content, Effort, Holder, Key, Keypair, Kind, NodeId, Outcome, Read, Record, UnixTime,
-    Verdict,
+    Command, Contact, Content, Holder, Key, Keypair, Kind, NodeId, Outcome, QueryStats, Read, Record,
+    UnixTime, Verdict,
 };
 use kad_net::wire::announcement::announced;
 
 pub(super) use self::announcer::Announcer;
-use super::keeping::not_kept;
+use super::pinning::pin_error;
 use super::{DEFAULT_LIFETIME, Node, Provider, Stored, Value};
-use crate::driver::unix_now;
+use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
+
+/// The key of a topic, to [announce](Node::provide) a service and to find its [providers](Node::providers) by name. It
+/// is the key that [`put`](Node::put) returns for the name as a value.
+#[must_use]
+pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
+    immutable_key(Content::PLAIN, name.as_ref())
+}
 
 /// Options of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,12 +30,11 @@ use crate::{NodeError, Refusal};
 pub struct PutOptions {
     /// Lifetime of the record. Default 24 h; the maximum is set by the network, 7 days by default.
     ///
-    /// With [`keep`](Self::keep), it is how long other nodes have the record after this node has gone: mutable records
-    /// and announcements are renewed with the same lifetime. Immutable values do not contain the time of their
-    /// creation, so they are renewed for 24 h.
+    /// With [`keep`](Self::keep), records are renewed with the same lifetime, immutable values with at least 24 h, so
+    /// other nodes have them for half of it or more after this node has gone.
     pub ttl: Duration,
     /// Whether to pin the record: this node keeps a copy and republishes it before it expires. Default false. If it
-    /// cannot, the put fails with [`NodeError::NoRoom`] or [`NodeError::NotKept`], even if other nodes have stored the
+    /// cannot, the put fails with [`NodeError::NoRoom`] or [`NodeError::NotPinned`], even if other nodes have stored the
     /// record. With a `ttl` below 10 s the put fails with [`NodeError::TooShort`], and nothing is stored.
     pub keep: bool,
     /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
@@ -50,14 +57,14 @@ impl Default for PutOptions {
 }
 
 /// The shortest lifetime of a pinned record: it is renewed after half of it, which takes a lookup and its STOREs.
-const MIN_KEPT_LIFETIME: Duration = Duration::from_secs(10);
+const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 
 impl PutOptions {
     /// Checks that a pinned record lives long enough to be renewed in time.
     pub(super) fn check(self) -> Result<(), NodeError> {
-        match self.keep && self.ttl < MIN_KEPT_LIFETIME {
+        match self.keep && self.ttl < MIN_PINNED_LIFETIME {
             true => Err(NodeError::TooShort {
-                least: MIN_KEPT_LIFETIME,
+                least: MIN_PINNED_LIFETIME,
             }),
             false => Ok(()),
         }
@@ -100,7 +107,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.store(record, options).await
     }
 
-    /// Stores a part of a file; see [`crate::file`]. The quorum is limited to the number of its replicas.
+    /// Stores a part of a file; see [`crate::files`]. The quorum is limited to the number of its replicas.
     pub(crate) async fn put_content(
         &self,
         content: Content,
@@ -189,7 +196,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         key: Key,
         kind: Kind,
         read: Read,
-    ) -> Result<(Vec<Record>, Vec<Holder<A>>, Effort), NodeError> {
+    ) -> Result<(Vec<Record>, Vec<Holder<A>>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
             return Err(NodeError::Denied(Refusal::new(
                 "the key is on the deny-list of this node",
@@ -197,7 +204,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         match self
             .inner
-            .asker
+            .engine
             .ask(Command::FindValue { key, kind, read })
             .await?
         {
@@ -241,7 +248,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 refused,
             },
             effort,
-        ) = self.inner.asker.query(command).await?
+        ) = self.inner.engine.query(command).await?
         else {
             return Err(NodeError::Stopped);
         };
@@ -280,10 +287,10 @@ pub(super) fn check_quorum<A>(
     quorum: usize,
 ) -> Result<Stored<A>, NodeError> {
     let count = |why| refused.iter().filter(|(_, verdict)| *verdict == why).count();
-    let too_often = count(Verdict::TooOften);
+    let too_often = count(Verdict::RateLimited);
     match stored.copies() {
         // A read would more likely find an older version than this one.
-        acknowledged if too_often > acknowledged => Err(NodeError::TooOften {
+        acknowledged if too_often > acknowledged => Err(NodeError::RateLimited {
             acknowledged,
             refused: too_often,
         }),
@@ -303,7 +310,7 @@ pub(super) fn check_quorum<A>(
             acknowledged,
             wanted: quorum,
         }),
-        _ => match not_kept(stored.kept) {
+        _ => match pin_error(stored.kept) {
             Some(why) => Err(why),
             None => Ok(stored),
         },

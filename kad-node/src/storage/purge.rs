@@ -5,7 +5,7 @@ use kad_store::{Reader, Scan, StoreError};
 
 use super::Storage;
 use crate::DenyList;
-use crate::policy::Policy;
+use crate::storage::policy::Policy;
 
 /// Records checked at a time, so that other writes get their turn in between.
 const PAGE: usize = 1024;

@@ -8,9 +8,9 @@ use kad_core::{
 use kad_store::{Limits, MemoryBackend, Reader};
 
 use super::*;
-use crate::driver::unix_now;
+use crate::clock::unix_now;
 use crate::observed::{Call, Observed};
-use crate::policy::Registered;
+use crate::storage::policy::Registered;
 use crate::{DenyList, Validator};
 
 fn rules() -> Rules {

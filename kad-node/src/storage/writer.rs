@@ -13,8 +13,8 @@ use kad_store::{Put, Reader, Store, StoreError};
 
 use super::health::is_lasting;
 use super::{Callback, Counters, Write, WriteKind, purge};
-use crate::driver::unix_now;
-use crate::policy::Policy;
+use crate::clock::unix_now;
+use crate::storage::policy::Policy;
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
@@ -65,7 +65,7 @@ impl Admission {
             return false;
         }
         // The validator does not apply to the application's own records.
-        if put.own {
+        if put.own.is_some() {
             return true;
         }
         let slot = put.record.slot();
@@ -229,7 +229,7 @@ impl Writer {
                 record,
                 expected: entry.expected,
                 due,
-                own,
+                own: own.then(|| Duration::from_secs(record.expiry().secs_since(unix_now()))),
                 source,
                 sender,
             };
@@ -308,7 +308,7 @@ impl Writer {
         let micros = started.elapsed().as_micros() as u64;
         counters.flush_micros.fetch_add(micros, Ordering::Relaxed);
         counters.note_usage(self.store.usage());
-        *counters.tally.lock().unwrap_or_else(PoisonError::into_inner) = self.store.tally();
+        *counters.evictions.lock().unwrap_or_else(PoisonError::into_inner) = self.store.eviction_stats();
         self.admission.pending.clear();
         if let Err(error) = &flushed {
             counters

@@ -1,44 +1,47 @@
-//! Whether a record fits, and which records are evicted for it.
+//! Applies the limits of a store, and chooses the records to evict.
 //!
-//! Own records have limits of their own and compete with no others. What others send is limited in all, for each sender,
-//! and for the providers of each key. In a store that is full in all, the address group that holds most gives way
-//! ([`Shares`](kad_core::Shares)): what is farthest from the node leaves, as it is the more likely to have copies
-//! elsewhere. So no number of records, however near their keys are, takes a group below its even share.
+//! Own records have separate limits and are never evicted. Records of other nodes are limited in total, for each
+//! sender, and for the providers of each key. A full store evicts from the address group with the largest share
+//! ([`Shares`](kad_core::Shares)) the record farthest from the node, which most likely has copies on other nodes. So an
+//! attacker cannot push a group below its even share, whatever the number and the keys of its records.
 
 use kad_core::{Key, Kind, NodeId, Slot, Source};
 
 use super::Store;
-use super::providers::{Place, leaver};
-use crate::record::Shortage;
+use super::providers::{Provider, next_evicted};
+use crate::record::LimitReached;
 use crate::scan::LAST_SLOT;
 use crate::tables::Held;
 use crate::{Entry, Order, Put, StoreError, Usage};
 
-/// The most records that leave for one: enough for a value of the largest size among records of a hundred bytes.
+/// The most records evicted by one put: enough for a value of the largest size among records of 100 bytes.
 pub const MAX_EVICTED: usize = 1024;
 
-/// The most records that are looked at for one that leaves: four times the providers of a key. More have keys that begin
-/// alike only if they were made so.
+/// The most records examined for each eviction: four times the providers of a key. Only keys made by an attacker have
+/// more records with the same first 64 bits.
 pub const MAX_LOOKED: usize = 1024;
 
-/// The most that are looked at for one put: some ten milliseconds of a file.
+/// The most records examined by one put, which takes about 10 ms in a file.
 pub const MAX_LOOKED_IN_ALL: usize = 16 * MAX_LOOKED;
 
-/// Records that leave.
+/// Records to evict.
 pub(super) type Victims = Vec<(Slot, Entry)>;
 
 impl Store {
-    /// The records that leave for this one, or why it does not fit. `own` is whether it will be the node's own.
-    pub(super) fn make_room(
+    /// The records to evict for a new one, or the limit that refuses it. `own` is whether it will be an own record.
+    pub(super) fn victims_for(
         &mut self,
         put: &Put<'_>,
         held: Option<&Held>,
         own: bool,
-    ) -> Result<Result<Victims, Shortage>, StoreError> {
+    ) -> Result<Result<Victims, LimitReached>, StoreError> {
         let (slot, bytes) = (put.record.slot(), put.record.as_bytes().len() as u64);
         let limits = self.limits;
-        // What takes the place of a record of the same account needs room only where it is larger.
-        let more = match held.map(|held| held.entry).filter(|held| held.own == own) {
+        // A record that replaces one under the same limits adds only the difference in size.
+        let more = match held
+            .map(|held| held.entry)
+            .filter(|held| held.own.is_some() == own)
+        {
             Some(held) => Usage {
                 records: 0,
                 bytes: bytes.saturating_sub(held.length),
@@ -52,27 +55,31 @@ impl Store {
                 limits.max_own_records,
                 limits.max_own_bytes,
             );
-            return Ok(if fits { Ok(Vec::new()) } else { Err(Shortage::Own) });
+            return Ok(if fits {
+                Ok(Vec::new())
+            } else {
+                Err(LimitReached::Own)
+            });
         }
         let mut victims = Vec::new();
         if held.is_none() && slot.kind == Kind::Provider {
-            match self.place_of_provider(put)? {
-                Ok(leaver) => victims.extend(leaver),
-                Err(shortage) => return Ok(Err(shortage)),
+            match self.provider_next_evicted(put)? {
+                Ok(provider) => victims.extend(provider),
+                Err(limit) => return Ok(Err(limit)),
             }
         }
         let source = self.sender(put, held);
         let is_moved = held.is_some_and(|held| held.entry.source != source);
-        if !is_moved && !self.sender_has_room(source, more, &victims) {
-            return Ok(Err(Shortage::Sender));
+        if !is_moved && !self.may_send(source, more, &victims) {
+            return Ok(Err(LimitReached::Sender));
         }
         self.evict(&slot, source, more, victims)
     }
 
-    /// For whom a record of others will count: for its author if that has sent it, else for whoever sent these bytes
-    /// first; if neither's limits allow it, for whom it counted before.
+    /// The sender that a record of another node counts for: its author if that sent it, otherwise the first sender of
+    /// these bytes. If the limits of a new sender do not allow it, the previous one keeps it.
     pub(super) fn sender(&self, put: &Put<'_>, held: Option<&Held>) -> Source {
-        let Some(held) = held.filter(|held| !held.entry.own) else {
+        let Some(held) = held.filter(|held| held.entry.own.is_none()) else {
             return put.source;
         };
         let bytes = held.raw.as_ref().map(kad_core::RawRecord::as_bytes);
@@ -83,20 +90,19 @@ impl Store {
         };
         let author = put.record.author().map(|author| NodeId::from_public_key(&author));
         let is_by_author = author.is_some() && author == put.sender;
-        match (is_same && !is_by_author)
-            || put.source.is_unknown()
-            || !self.sender_has_room(put.source, more, &[])
-        {
+        match (is_same && !is_by_author) || put.source.is_unknown() || !self.may_send(put.source, more, &[]) {
             true => held.entry.source,
             false => put.source,
         }
     }
 
-    /// Whether a sender may have more, once these are gone.
-    fn sender_has_room(&self, source: Source, more: Usage, leaving: &[(Slot, Entry)]) -> bool {
-        let leaving = leaving.iter().map(|(_, entry)| entry);
-        let leaving = leaving.filter(|entry| entry.source == source);
-        let usage = without(self.totals.of(source), leaving);
+    /// Whether the limits of a sender allow more records after these victims are evicted.
+    fn may_send(&self, source: Source, more: Usage, victims: &[(Slot, Entry)]) -> bool {
+        let victims = victims.iter().filter(|(_, entry)| entry.source == source);
+        let usage = victims.fold(self.totals.of(source), |usage, (_, victim)| Usage {
+            records: usage.records.saturating_sub(1),
+            bytes: usage.bytes.saturating_sub(victim.length),
+        });
         let limits = &self.limits;
         source.is_unknown()
             || fits(
@@ -114,14 +120,14 @@ impl Store {
         source: Source,
         more: Usage,
         mut victims: Victims,
-    ) -> Result<Result<Victims, Shortage>, StoreError> {
+    ) -> Result<Result<Victims, LimitReached>, StoreError> {
         let held = self.totals.others();
-        // Where lowered limits are exceeded a put must not add to that, but need not mend it either.
+        // A store beyond lowered limits must not grow, but a put need not shrink it either.
         let most = Usage {
             records: self.limits.max_records.max(held.records),
             bytes: self.limits.max_bytes.max(held.bytes),
         };
-        // They do not count while others are looked for. Whether they leave is only known once all are found.
+        // Leave the victims out of the totals while others are searched. They are evicted only if enough are found.
         for (victim, entry) in &victims {
             self.totals.replace(victim.key, Some(*entry), None);
         }
@@ -129,10 +135,14 @@ impl Store {
         for (victim, entry) in &victims {
             self.totals.replace(victim.key, None, Some(*entry));
         }
-        Ok(if fits? { Ok(victims) } else { Err(Shortage::Store) })
+        Ok(if fits? {
+            Ok(victims)
+        } else {
+            Err(LimitReached::Store)
+        })
     }
 
-    /// The same, for these limits. Whether it fits then; `victims` are taken off what is counted.
+    /// Adds to `victims` until `more` fits into `most`, and subtracts them from the totals. Returns whether it fits.
     fn find_victims(
         &mut self,
         slot: &Slot,
@@ -141,7 +151,7 @@ impl Store {
         most: Usage,
         victims: &mut Victims,
     ) -> Result<bool, StoreError> {
-        let mut looks = MAX_LOOKED_IN_ALL;
+        let mut budget = MAX_LOOKED_IN_ALL;
         for _ in 0..=MAX_EVICTED {
             let left = self.totals.others();
             if fits(left, more, most.records, most.bytes) {
@@ -151,11 +161,12 @@ impl Store {
                 true => more,
                 false => Usage { records: 0, ..more },
             };
-            let leaver = (self.limits.around).and_then(|_| self.totals.leaver(source, slot.key, missing));
-            let Some((sender, distance)) = leaver else {
+            let victim =
+                (self.limits.around).and_then(|_| self.totals.next_evicted(source, slot.key, missing));
+            let Some((sender, distance)) = victim else {
                 return Ok(false);
             };
-            let Some((victim, entry)) = self.record_at(distance, sender, &mut looks, |held| {
+            let Some((victim, entry)) = self.record_at(distance, sender, &mut budget, |held| {
                 held != slot && victims.iter().all(|(victim, _)| victim != held)
             })?
             else {
@@ -167,13 +178,13 @@ impl Store {
         Ok(false)
     }
 
-    /// The record of this sender at this distance, the one that ends first before others. If it is hidden behind too many
-    /// of others, one of these.
+    /// The record from this sender at this distance that expires first. If too many others have the same distance, it
+    /// may be one of these. `budget` is the number of records that may still be examined.
     fn record_at(
         &self,
         distance: u64,
         sender: Source,
-        looks: &mut usize,
+        budget: &mut usize,
         is_free: impl Fn(&Slot) -> bool,
     ) -> Result<Option<(Slot, Entry)>, StoreError> {
         let first = self.totals.distance(Key::from_limbs([distance, 0, 0, 0]));
@@ -187,45 +198,46 @@ impl Store {
             ..LAST_SLOT
         };
         let held = self.entries(&first, &last, Order::Ascending, 1);
-        let held: Vec<_> = held.take(MAX_LOOKED.min(*looks)).collect::<Result<_, _>>()?;
-        *looks -= held.len();
+        let held: Vec<_> = held.take(MAX_LOOKED.min(*budget)).collect::<Result<_, _>>()?;
+        *budget -= held.len();
         let has_removed = held.iter().any(|(_, entry)| entry.is_none());
         let held = held.into_iter().filter_map(|(slot, entry)| Some((slot, entry?)));
-        let free = held.filter(|(slot, entry)| !entry.own && is_free(slot));
+        let free = held.filter(|(slot, entry)| entry.own.is_none() && is_free(slot));
         match free.min_by_key(|(slot, entry)| (entry.source != sender, entry.expiry, *slot)) {
-            // What this batch has removed is in the way, not what is held.
+            // The records examined were removed since the last flush, and others may follow them.
             None if has_removed => Err(StoreError::BatchFull),
             found => Ok(found),
         }
     }
 
-    /// Who leaves a key for one more provider, if somebody has to.
-    fn place_of_provider(
+    /// The provider to evict for one more under the same key, if the key is full.
+    fn provider_next_evicted(
         &self,
         put: &Put<'_>,
-    ) -> Result<Result<Option<(Slot, Entry)>, Shortage>, StoreError> {
+    ) -> Result<Result<Option<(Slot, Entry)>, LimitReached>, StoreError> {
         let slot = &put.record.slot();
         let full = self.limits.max_providers_per_key as usize;
         let held = self.providers(slot, full)?;
         if held.len() < full {
             return Ok(Ok(None));
         }
-        let place = |(slot, entry): &(Slot, Entry)| Place {
-            provider: slot.provider,
+        let provider = |(slot, entry): &(Slot, Entry)| Provider {
+            id: slot.provider,
             source: entry.source,
             has_withdrawn: entry.is_tombstone,
         };
-        let newcomer = Place {
-            provider: slot.provider,
+        let new = Provider {
+            id: slot.provider,
             source: put.source,
             has_withdrawn: put.record.is_tombstone(),
         };
-        let leaver = leaver(slot.key, newcomer, held.iter().map(place));
-        let leaver = leaver.and_then(|leaver| held.get(leaver));
-        Ok(leaver.map(|leaver| Some(*leaver)).ok_or(Shortage::Key))
+        let victim = next_evicted(slot.key, new, held.iter().map(provider));
+        let victim = victim.and_then(|victim| held.get(victim));
+        Ok(victim.map(|victim| Some(*victim)).ok_or(LimitReached::Key))
     }
 
-    /// The providers of the slot's key that others sent. Lowered limits leave more than are `expected`.
+    /// The providers under the key of a slot that other nodes sent. There may be more than `expected` after limits were
+    /// lowered.
     fn providers(&self, slot: &Slot, expected: usize) -> Result<Victims, StoreError> {
         let first = Slot {
             provider: NodeId::default(),
@@ -237,22 +249,17 @@ impl Store {
         };
         let held = self.entries(&first, &last, Order::Ascending, expected.saturating_add(1));
         let others = held.filter_map(|item| match item {
-            Ok((slot, entry)) => entry.filter(|entry| !entry.own).map(|entry| Ok((slot, entry))),
+            Ok((slot, entry)) => entry
+                .filter(|entry| entry.own.is_none())
+                .map(|entry| Ok((slot, entry))),
             Err(error) => Some(Err(error)),
         });
         others.collect()
     }
 }
 
-/// Whether an account may grow. What does not grow always fits, even where lowered limits are exceeded.
+/// Whether `more` fits within limits. Nothing more always fits, even if `usage` exceeds lowered limits.
 const fn fits(usage: Usage, more: Usage, max_records: u64, max_bytes: u64) -> bool {
     (more.records == 0 || usage.records + more.records <= max_records)
         && (more.bytes == 0 || usage.bytes + more.bytes <= max_bytes)
-}
-
-fn without<'a>(usage: Usage, leaving: impl IntoIterator<Item = &'a Entry>) -> Usage {
-    leaving.into_iter().fold(usage, |left, entry| Usage {
-        records: left.records.saturating_sub(1),
-        bytes: left.bytes.saturating_sub(entry.length),
-    })
 }

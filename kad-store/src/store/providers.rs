@@ -1,33 +1,35 @@
-//! Who leaves a key that is full of providers when one more comes.
+//! Chooses the provider to evict from a key that has the maximum number of providers.
 //!
-//! Places go to address groups evenly ([`first_to_leave`]), and within a sender to the providers nearest to the key:
-//! one too many is let in, and then the farthest of the sender that holds most leaves, which may be the newcomer. So
-//! whatever the order in which they come, a sender with no more providers than its even share of the places keeps all
-//! of them, however many others announce.
+//! Address groups have even shares of a key ([`first_to_leave`]). When a provider arrives at a full key, the sender
+//! with the most providers there, the new one included, loses the one farthest from the key. So a sender within its
+//! even share keeps all its providers, however many others announce themselves, and in any order.
 //!
-//! Withdrawals leave before all others: a reader wants to know who provides, not who did. Whatever is still around of
-//! what they withdrew can come back then, until it ends.
+//! Withdrawals are evicted first, as readers want live providers. A copy of a withdrawn announcement can then return
+//! until it expires.
 //!
-//! Records without a sender, copies of what this node puts or has fetched, leave only once they take more than half of
-//! the places.
+//! Records without a sender, which are copies that this node has put or fetched, may have up to half of a key.
 
 use kad_core::{Key, NodeId, Source, first_to_leave};
 
-/// Who has a place, or comes for one.
+/// A provider of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
-    pub(super) provider: NodeId,
+pub(super) struct Provider {
+    pub(super) id: NodeId,
     pub(super) source: Source,
-    /// Whether it only says that the provider is none any more.
+    /// Whether the record is a withdrawal.
     pub(super) has_withdrawn: bool,
 }
 
-/// The place of the one that leaves, `None` if it is the newcomer.
-pub(super) fn leaver(key: Key, newcomer: Place, held: impl Iterator<Item = Place> + Clone) -> Option<usize> {
-    let all = std::iter::once(newcomer).chain(held).enumerate();
-    let any_has_withdrawn = all.clone().any(|(_, place)| place.has_withdrawn);
-    let all = all.filter(|(_, place)| place.has_withdrawn == any_has_withdrawn);
-    let all = all.map(|(n, place)| (n, place.source, place.provider.distance(key)));
+/// The index of the provider to evict; `None` if that is the new one.
+pub(super) fn next_evicted(
+    key: Key,
+    new: Provider,
+    held: impl Iterator<Item = Provider> + Clone,
+) -> Option<usize> {
+    let all = std::iter::once(new).chain(held).enumerate();
+    let any_has_withdrawn = all.clone().any(|(_, provider)| provider.has_withdrawn);
+    let all = all.filter(|(_, provider)| provider.has_withdrawn == any_has_withdrawn);
+    let all = all.map(|(n, provider)| (n, provider.source, provider.id.distance(key)));
     first_to_leave(all)?.checked_sub(1)
 }
 
@@ -37,29 +39,29 @@ mod tests {
 
     use super::*;
 
-    const PLACES: usize = 256;
+    const LIMIT: usize = 256;
 
-    /// A key that providers come to.
+    /// The providers of a key.
     #[derive(Default)]
-    struct Crowd(Vec<Place>);
+    struct Providers(Vec<Provider>);
 
-    impl Crowd {
-        fn come(&mut self, newcomer: Place) {
-            if self.0.len() < PLACES {
-                self.0.push(newcomer);
-            } else if let Some(place) = leaver(Key::default(), newcomer, self.0.iter().copied()) {
-                self.0[place] = newcomer;
+    impl Providers {
+        fn add(&mut self, new: Provider) {
+            if self.0.len() < LIMIT {
+                self.0.push(new);
+            } else if let Some(victim) = next_evicted(Key::default(), new, self.0.iter().copied()) {
+                self.0[victim] = new;
             }
         }
 
-        fn of(&self, senders: std::ops::Range<u64>) -> usize {
-            let is_of = |place: &&Place| senders.contains(&place.source.to_u64());
-            self.0.iter().filter(is_of).count()
+        fn count_from(&self, senders: std::ops::Range<u64>) -> usize {
+            let is_from = |provider: &&Provider| senders.contains(&provider.source.to_u64());
+            self.0.iter().filter(is_from).count()
         }
     }
 
-    /// Numbers that look like chance, from 1 on without repetition.
-    fn dice() -> impl FnMut() -> u64 {
+    /// Returns pseudorandom numbers without repetition.
+    fn random() -> impl FnMut() -> u64 {
         let mut state = 1u64;
         move || {
             state = state
@@ -69,14 +71,18 @@ mod tests {
         }
     }
 
-    /// Announcements of so many providers from each of these senders. The ids are by chance, but for those of a flood,
-    /// whose makers have searched for ids near to the key.
-    fn announced(dice: &mut impl FnMut() -> u64, each: usize, senders: std::ops::Range<u64>) -> Vec<Place> {
-        let is_flood = senders.start > 1000;
+    /// `each` providers from each of these senders. Senders above 1000 are attackers, which choose ids near the key;
+    /// other ids are random.
+    fn announced(
+        random: &mut impl FnMut() -> u64,
+        each: usize,
+        senders: std::ops::Range<u64>,
+    ) -> Vec<Provider> {
+        let is_attack = senders.start > 1000;
         let all = senders.flat_map(|sender| std::iter::repeat_n(Source::new(sender), each));
-        let id = |bits: u64| NodeId::from_limbs([if is_flood { bits >> 8 } else { bits }, 0, 0, 0]);
-        all.map(|source| Place {
-            provider: id(dice()),
+        let id = |bits: u64| NodeId::from_limbs([if is_attack { bits >> 8 } else { bits }, 0, 0, 0]);
+        all.map(|source| Provider {
+            id: id(random()),
             source,
             has_withdrawn: false,
         })
@@ -84,89 +90,99 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_ten_thousand_from_a_few_sites_pushes_nobody_out() {
+    fn ten_thousand_providers_from_a_few_address_groups_evict_no_honest_one() {
         for sites in [1, 5] {
             for order in 0..4 {
-                let mut dice = dice();
-                let honest = announced(&mut dice, 4, 1..51);
-                let flood = announced(&mut dice, 10_000 / sites as usize, 2001..2001 + sites);
+                let mut random = random();
+                let honest = announced(&mut random, 4, 1..51);
+                let flood = announced(&mut random, 10_000 / sites as usize, 2001..2001 + sites);
                 let mut all = match order {
                     0 | 1 => [honest, flood].concat(),
                     _ => [flood, honest].concat(),
                 };
                 if order % 2 == 1 {
-                    all.sort_by_cached_key(|_| dice());
+                    all.sort_by_cached_key(|_| random());
                 }
-                let mut crowd = Crowd::default();
-                all.into_iter().for_each(|newcomer| crowd.come(newcomer));
-                assert_eq!(crowd.of(1..51), 200, "{sites} sites, order {order}");
-                assert_eq!(crowd.of(2001..3000), PLACES - 200, "what is left is the flood's");
+                let mut providers = Providers::default();
+                all.into_iter().for_each(|new| providers.add(new));
+                assert_eq!(providers.count_from(1..51), 200, "{sites} sites, order {order}");
+                assert_eq!(
+                    providers.count_from(2001..3000),
+                    LIMIT - 200,
+                    "the attackers have the rest"
+                );
             }
         }
     }
 
     #[test]
-    fn what_has_no_sender_is_each_its_own_but_together_no_more_than_half() {
-        let mut dice = dice();
-        let mut crowd = Crowd::default();
-        for newcomer in announced(&mut dice, 300, 0..1) {
-            crowd.come(newcomer);
+    fn providers_without_a_sender_keep_at_most_half_of_a_key() {
+        let mut random = random();
+        let mut providers = Providers::default();
+        for new in announced(&mut random, 300, 0..1) {
+            providers.add(new);
         }
-        assert_eq!(crowd.of(0..1), PLACES, "nobody else wants a place");
-        for newcomer in announced(&mut dice, 1, 1..201) {
-            crowd.come(newcomer);
+        assert_eq!(providers.count_from(0..1), LIMIT, "there are no others");
+        for new in announced(&mut random, 1, 1..201) {
+            providers.add(new);
         }
-        assert_eq!(crowd.of(0..1), PLACES / 2);
-        for newcomer in announced(&mut dice, 1000, 0..1) {
-            crowd.come(newcomer);
+        assert_eq!(providers.count_from(0..1), LIMIT / 2);
+        for new in announced(&mut random, 1000, 0..1) {
+            providers.add(new);
         }
-        assert!(crowd.of(0..1) <= PLACES / 2 + 1, "{}", crowd.of(0..1));
+        assert!(
+            providers.count_from(0..1) <= LIMIT / 2 + 1,
+            "{}",
+            providers.count_from(0..1)
+        );
     }
 
     #[test]
-    fn withdrawals_leave_first_and_keep_nobody_out() {
-        let mut dice = dice();
-        let mut withdrawn = announced(&mut dice, 4, 1..101);
-        withdrawn.iter_mut().for_each(|place| place.has_withdrawn = true);
-        let live = announced(&mut dice, 4, 101..151);
+    fn withdrawals_are_evicted_first() {
+        let mut random = random();
+        let mut withdrawn = announced(&mut random, 4, 1..101);
+        withdrawn
+            .iter_mut()
+            .for_each(|provider| provider.has_withdrawn = true);
+        let live = announced(&mut random, 4, 101..151);
         for all in [[live.clone(), withdrawn.clone()], [withdrawn, live]] {
-            let mut crowd = Crowd::default();
-            all.concat().into_iter().for_each(|newcomer| crowd.come(newcomer));
-            assert_eq!(crowd.of(101..151), 200);
+            let mut providers = Providers::default();
+            all.concat().into_iter().for_each(|new| providers.add(new));
+            assert_eq!(providers.count_from(101..151), 200);
             assert_eq!(
-                crowd.of(1..101),
-                PLACES - 200,
-                "as long as nobody wants the place"
+                providers.count_from(1..101),
+                LIMIT - 200,
+                "while there are no others"
             );
         }
     }
 
     proptest! {
         #[test]
-        fn who_stays_does_not_depend_on_the_order(
+        fn the_remaining_providers_do_not_depend_on_the_order_of_their_arrival(
             counts in prop::collection::vec(1..40usize, 1..40),
             withdrawn in prop::collection::vec(prop::bool::weighted(0.1), 0..1600),
             seed in any::<u64>(),
         ) {
-            let mut dice = dice();
+            let mut random = random();
             let mut all = Vec::new();
             for (sender, count) in counts.iter().enumerate() {
                 let sender = sender as u64 + 1;
-                all.extend(announced(&mut dice, *count, sender..sender + 1));
+                all.extend(announced(&mut random, *count, sender..sender + 1));
             }
-            for (place, has_withdrawn) in all.iter_mut().zip(withdrawn) {
-                place.has_withdrawn = has_withdrawn;
+            for (provider, has_withdrawn) in all.iter_mut().zip(withdrawn) {
+                provider.has_withdrawn = has_withdrawn;
             }
-            let stay = |all: &[Place]| {
-                let mut crowd = Crowd::default();
-                all.iter().for_each(|&newcomer| crowd.come(newcomer));
-                // Which of the withdrawals stay may depend on it.
-                crowd.0.retain(|place| !place.has_withdrawn);
-                crowd.0.sort_unstable();
-                crowd.0
+            let stay = |all: &[Provider]| {
+                let mut providers = Providers::default();
+                all.iter().for_each(|&new| providers.add(new));
+                // Which of the withdrawals remain may depend on the order.
+                providers.0.retain(|provider| !provider.has_withdrawn);
+                providers.0.sort_unstable();
+                providers.0
             };
             let one = stay(&all);
-            all.sort_by_cached_key(|place| place.provider.to_key().to_limbs()[0].wrapping_mul(seed | 1));
+            all.sort_by_cached_key(|provider| provider.id.to_key().to_limbs()[0].wrapping_mul(seed | 1));
             prop_assert_eq!(stay(&all), one);
         }
     }

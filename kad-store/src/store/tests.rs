@@ -25,14 +25,7 @@ fn record(number: u64, size: usize) -> Record {
 }
 
 fn put(record: &Record) -> Put<'_> {
-    Put {
-        record,
-        expected: None,
-        due: NOW,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
-    }
+    Put::new(record, NOW)
 }
 
 #[test]
@@ -83,7 +76,7 @@ fn a_batch_of_too_many_slots_asks_for_a_flush() {
 }
 
 #[test]
-fn one_neighbour_fills_half_of_an_empty_store_and_no_more() {
+fn one_sender_fills_at_most_half_of_a_store() {
     let mut store = Store::in_memory(Limits {
         max_records: 100,
         max_records_per_source: 50,
@@ -106,7 +99,7 @@ fn one_neighbour_fills_half_of_an_empty_store_and_no_more() {
 }
 
 #[test]
-fn a_kept_record_does_not_keep_the_frame_that_brought_it() {
+fn a_stored_record_does_not_keep_its_received_frame_in_memory() {
     let frame = Bytes::from([[1, 0, 0].as_slice(), &[7; 100], &[0; 60_000]].concat());
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
@@ -122,7 +115,7 @@ fn a_kept_record_does_not_keep_the_frame_that_brought_it() {
 }
 
 #[test]
-fn what_did_not_change_is_not_written() {
+fn unchanged_records_are_not_written() {
     let mut store = Store::in_memory(Limits::default());
     let record = record(1, 8);
     store.put(put(&record)).unwrap();
@@ -130,7 +123,7 @@ fn what_did_not_change_is_not_written() {
     assert_eq!(store.put(put(&record)).unwrap(), Verdict::Unchanged);
     assert!(store.to_commit().is_empty());
     let own = Put {
-        own: true,
+        own: Some(Duration::from_secs(60)),
         ..put(&record)
     };
     store.put(own).unwrap();
@@ -143,7 +136,7 @@ fn what_did_not_change_is_not_written() {
 }
 
 #[test]
-fn after_a_commit_whose_outcome_is_unknown_the_store_finds_out_what_is_there() {
+fn the_store_reads_which_changes_of_a_failed_commit_were_applied() {
     for is_committed in [false, true] {
         let is_connected = Arc::new(AtomicBool::new(true));
         let connection = is_connected.clone();
@@ -180,7 +173,7 @@ fn after_a_commit_whose_outcome_is_unknown_the_store_finds_out_what_is_there() {
 }
 
 #[test]
-fn a_reader_that_meets_two_commits_reads_again_and_takes_neither_for_damage() {
+fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
     let version = |seq| {

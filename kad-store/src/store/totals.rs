@@ -1,4 +1,4 @@
-//! How much a store holds: of the node's own, of others, and of each sender.
+//! Counts the records and bytes of a store: own ones, those of other nodes, and those from each sender.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +6,21 @@ use kad_core::{Key, NodeId, Shares, Source};
 
 use crate::{Entry, Usage};
 
-/// What a store holds, counted. Beside some 30 bytes for each record of others, each sender with a record here costs
-/// some 250.
+/// The totals of a store. They take about 30 bytes of memory for each record of other nodes, and 250 for each sender.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
     around: NodeId,
     own: Usage,
-    /// Records of others.
+    /// Records of other nodes.
     records: Shares,
     /// Their bytes.
     bytes: Shares,
-    /// How many lie at each distance, by its first bits, of each sender.
+    /// The number of records from each sender at each distance, of which only the first 64 bits count.
     distances: BTreeMap<(Source, u64), u32>,
 }
 
 impl Totals {
-    /// Nothing yet. `around` is [`Limits::around`](crate::Limits::around).
+    /// The totals of an empty store. `around` is [`Limits::around`](crate::Limits::around).
     pub(super) fn new(around: Option<NodeId>) -> Self {
         Self {
             around: around.unwrap_or_default(),
@@ -29,9 +28,9 @@ impl Totals {
         }
     }
 
-    /// One more record.
+    /// Counts a new record.
     pub(super) fn add(&mut self, key: Key, record: &Entry) {
-        if record.own {
+        if record.own.is_some() {
             self.own.records += 1;
             self.own.bytes += record.length;
             return;
@@ -44,15 +43,15 @@ impl Totals {
             .or_default() += 1;
     }
 
-    /// Another record in the place of one that was there.
+    /// Counts a record in place of another one.
     pub(super) fn replace(&mut self, key: Key, before: Option<Entry>, after: Option<Entry>) {
         before.iter().for_each(|entry| self.take(key, entry));
         after.iter().for_each(|entry| self.add(key, entry));
     }
 
-    /// One record less. Saturating, as what a damaged file says of itself need not add up.
+    /// Subtracts a record. Saturates, as the entries of a damaged database may be inconsistent.
     fn take(&mut self, key: Key, record: &Entry) {
-        if record.own {
+        if record.own.is_some() {
             self.own.records = self.own.records.saturating_sub(1);
             self.own.bytes = self.own.bytes.saturating_sub(record.length);
             return;
@@ -68,7 +67,7 @@ impl Totals {
         }
     }
 
-    /// Everything.
+    /// All records.
     pub(super) const fn usage(&self) -> Usage {
         let others = self.others();
         Usage {
@@ -82,7 +81,7 @@ impl Totals {
         self.own
     }
 
-    /// The records of others.
+    /// The records of other nodes.
     pub(super) const fn others(&self) -> Usage {
         Usage {
             records: self.records.total(),
@@ -90,33 +89,31 @@ impl Totals {
         }
     }
 
-    /// What one sender has sent.
+    /// The records from one sender.
     pub(super) fn of(&self, source: Source) -> Usage {
         let [.., records] = self.records.of(source);
         let [.., bytes] = self.bytes.of(source);
         Usage { records, bytes }
     }
 
-    /// From whom a record leaves for one more of this sender and key, and the first bits of its distance: the farthest of
-    /// the sender that holds most. If that has no more than the newcomer's would, only what is farther than the newcomer
-    /// leaves. `more` is what is missing, of records or else of bytes.
-    pub(super) fn leaver(&mut self, source: Source, key: Key, more: Usage) -> Option<(Source, u64)> {
+    /// The sender and the distance of the record to evict for a new one from `source`: the farthest record of the
+    /// sender with the largest share. If that share is no larger than the one `source` would have, the evicted record
+    /// must be farther than the new one. `more` is what does not fit: records, or else bytes.
+    pub(super) fn next_evicted(&mut self, source: Source, key: Key, more: Usage) -> Option<(Source, u64)> {
         let (shares, more) = match more.records {
             0 => (&mut self.bytes, more.bytes),
             records => (&mut self.records, records),
         };
         shares.add(source, more);
-        let most = shares.largest();
-        let is_more = most.is_some_and(|most| shares.of(most) > shares.of(source));
+        let most = shares.gives_way_to(source);
         shares.take(source, more);
-        let most = most?;
+        let (most, is_more) = most?;
         let mut distances = self.distances.range((most, 0)..=(most, u64::MAX));
         let ((_, farthest), _) = distances.next_back()?;
         (is_more || *farthest > self.distance(key)).then_some((most, *farthest))
     }
 
-    /// The first bits of the distance of a key. They tell the keys that a node is responsible for apart in any network of
-    /// less than 2^40 nodes.
+    /// The first 64 bits of the distance of a key.
     pub(super) const fn distance(&self, key: Key) -> u64 {
         self.around.to_key().to_limbs()[0] ^ key.to_limbs()[0]
     }

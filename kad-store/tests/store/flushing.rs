@@ -1,8 +1,8 @@
 //! What a flush does, and what is left without one.
 
-use kad_core::{Source, Verdict};
+use kad_core::Verdict;
 
-use super::samples::{END, Samples, at, key};
+use super::samples::{DAY, END, Samples, at, key};
 use super::{Open, Put, Scan, Tested, Usage, rule, same, scan_pages, unlimited};
 
 pub(super) fn visibility(samples: &Samples, open: Open<'_>) {
@@ -108,12 +108,8 @@ pub(super) fn reopen(samples: &Samples, open: Open<'_>) {
     let flushed = samples.mutable(b"reopen", 1, Some(b"flushed"));
     let due = at(7);
     store.put_with(Put {
-        record: &flushed,
-        expected: None,
-        due,
-        own: true,
-        source: Source::UNKNOWN,
-        sender: None,
+        own: Some(DAY),
+        ..Put::new(&flushed, due)
     });
     store.flush();
     let before = store.get(&flushed.slot());
@@ -192,12 +188,8 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     for i in 0..30u64 {
         let record = samples.immutable(&i.to_be_bytes(), at(1000 + i));
         store.put_with(Put {
-            record: &record,
-            expected: None,
-            due: at(i),
-            own: i % 2 == 0,
-            source: Source::UNKNOWN,
-            sender: None,
+            own: (i % 2 == 0).then_some(DAY),
+            ..Put::new(&record, at(i))
         });
     }
     store.flush();
@@ -207,7 +199,7 @@ pub(super) fn indexes(samples: &Samples, open: Open<'_>) {
     same(&due.len(), &10, "the due index comes back");
     rule(
         due.iter()
-            .all(|record| record.own == (record.due.as_secs() % 2 == at(0).as_secs() % 2)),
+            .all(|record| record.own.is_some() == (record.due.as_secs() % 2 == at(0).as_secs() % 2)),
         "own comes back",
     );
     same(

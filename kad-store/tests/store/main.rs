@@ -1,4 +1,4 @@
-//! The rules that a store keeps: which record stays, who may hold how much, what a flush does. Each of them is tested in
+//! The rules that a store keeps: which record stays, which quotas apply, what a flush does. Each of them is tested in
 //! memory and in redb; where a test opens its store again, it was dropped without a flush, as by a crash.
 
 mod evicting;
@@ -13,7 +13,7 @@ mod timing;
 
 use std::sync::Arc;
 
-use kad_core::{Record, Slot, Source, UnixTime, Verdict};
+use kad_core::{Record, Slot, UnixTime, Verdict};
 use kad_store::{Limits, MemoryBackend, Page, Put, Reader, Scan, Store, StoredRecord, Usage};
 
 use self::samples::Samples;
@@ -42,61 +42,62 @@ macro_rules! rules {
 
 rules! {
     ordering {
-        an_immutable_record_keeps_its_longest_life: immutable,
-        of_mutable_records_the_greatest_version_stays: mutable,
-        of_a_providers_records_the_newest_stays: provider,
+        an_immutable_record_keeps_its_latest_expiry: immutable,
+        the_greatest_version_of_a_mutable_record_is_kept: mutable,
+        the_newest_record_of_a_provider_is_kept: provider,
         tombstones_are_kept_like_records: tombstones,
         an_expected_version_is_compared: expected,
-        a_slot_once_own_stays_own: own,
-        a_removed_slot_is_forgotten: remove,
-        what_is_read_is_what_was_put_in_all_sizes: bytes,
-        nothing_is_discarded_that_can_be_read: discard,
+        an_own_record_stays_own_until_it_is_removed: own,
+        an_older_version_can_be_stored_after_a_removal: remove,
+        records_of_all_sizes_are_read_as_they_were_put: bytes,
+        only_damaged_records_are_discarded: discard,
     }
     timing {
-        records_end_in_order_so_many_at_a_time: expiry,
-        records_end_before_they_are_flushed_too: expiry_of_the_batch,
+        records_expire_in_order_up_to_a_limit: expiry,
+        unflushed_records_expire_too: expiry_of_the_batch,
         own_values_never_expire: expiry_of_own,
+        own_values_are_renewed_with_the_lifetime_they_were_published_with: renewal,
         due_records_are_found_by_their_latest_due_time: due,
     }
     paging {
-        a_scan_gives_its_range_edges_included: ranges,
-        the_records_of_one_key_and_kind_are_easy_to_have: slots_of,
-        pages_join_without_gap_or_repetition: pages,
+        a_scan_returns_its_range_with_both_ends: ranges,
+        a_scan_can_select_one_key_and_kind: slots_of,
+        pages_neither_skip_nor_repeat_records: pages,
         a_page_of_large_records_ends_early: page_bytes,
-        paging_beside_a_writer_skips_and_repeats_nothing: while_writing,
+        pages_read_during_writes_neither_skip_nor_repeat_records: while_writing,
     }
     summing {
-        a_store_tells_of_its_parts_as_a_scan_of_them_does: summaries,
-        what_a_store_tells_of_its_parts_comes_back_with_the_records: after_reopening,
+        fingerprints_match_the_records_of_their_segments: summaries,
+        fingerprints_are_the_same_after_reopening: after_reopening,
     }
     flushing {
-        readers_see_the_last_flush_and_only_that: visibility,
-        usage_counts_what_is_held: usage,
-        an_unclean_stop_leaves_the_last_flush: reopen,
-        an_unclean_stop_leaves_nothing_half: nothing_half,
-        the_indexes_come_back_with_the_records: indexes,
+        readers_see_only_the_last_flush: visibility,
+        usage_counts_the_stored_records: usage,
+        the_last_flush_survives_an_unclean_stop: reopen,
+        no_partial_change_survives_an_unclean_stop: nothing_half,
+        the_indexes_survive_an_unclean_stop: indexes,
     }
     limits {
-        a_store_full_of_records_says_so: records,
-        a_store_full_of_bytes_says_so: bytes,
-        a_key_full_of_providers_says_so: providers,
-        lowered_limits_keep_what_is_there: lowered,
+        a_store_refuses_records_beyond_its_limit: records,
+        a_store_refuses_bytes_beyond_its_limit: bytes,
+        a_key_refuses_providers_beyond_its_limit: providers,
+        lowered_limits_remove_no_records: lowered,
     }
     quotas {
-        own_records_compete_with_nobody: own_apart,
+        own_records_have_separate_limits: own_apart,
         own_records_have_a_limit_of_bytes: own_bytes,
         each_sender_has_a_limit_of_records: senders,
         each_sender_has_a_limit_of_bytes: sender_bytes,
-        what_found_no_room_is_counted_by_reason: tally,
-        who_holds_how_much_comes_back_with_the_records: after_reopening,
+        refusals_and_evictions_are_counted_by_reason: eviction_stats,
+        totals_are_the_same_after_reopening: after_reopening,
     }
     evicting {
-        a_full_store_gives_up_what_is_farthest_for_what_is_nearer: farthest,
-        of_one_key_a_full_store_gives_up_what_ends_first: ends_first,
-        a_full_store_gives_up_as_many_bytes_as_it_needs_or_nothing: bytes,
-        a_full_store_never_gives_up_what_is_its_own: own_stay,
-        a_sender_beyond_its_share_takes_the_place_of_its_own_only: shares,
-        the_places_of_a_full_key_are_shared_evenly_among_senders: fair_places,
+        a_full_store_evicts_the_farthest_record_for_a_nearer_one: farthest,
+        of_one_key_the_record_that_expires_first_is_evicted: ends_first,
+        a_full_store_evicts_enough_bytes_or_nothing: bytes,
+        own_records_are_never_evicted: own_stay,
+        a_sender_beyond_its_share_evicts_only_its_own_records: shares,
+        senders_share_a_full_key_evenly: fair_places,
     }
 }
 
@@ -144,31 +145,12 @@ const fn unlimited() -> Limits {
     }
 }
 
-/// A put of others' record, due at a time.
-const fn due_at(record: &Record, due: UnixTime) -> Put<'_> {
-    Put {
-        record,
-        expected: None,
-        due,
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
-    }
-}
-
 /// The store under test, with every error a panic.
 struct Tested(Store);
 
 impl Tested {
     fn put(&mut self, record: &Record) -> Verdict {
-        self.put_with(Put {
-            record,
-            expected: None,
-            due: samples::DUE,
-            own: false,
-            source: Source::UNKNOWN,
-            sender: None,
-        })
+        self.put_with(Put::new(record, samples::DUE))
     }
 
     #[track_caller]

@@ -2,7 +2,7 @@
 
 use kad_core::{MAX_RECORD, MAX_SALT, MAX_VALUE, Record, RecordError, Source, Verdict};
 
-use super::samples::{END, NOW, Samples, at, key};
+use super::samples::{DAY, END, NOW, Samples, at, key};
 use super::{Open, Put, Tested, rule, same, unlimited};
 
 pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
@@ -32,14 +32,7 @@ pub(super) fn immutable(samples: &Samples, open: Open<'_>) {
         &Verdict::Unchanged,
         "the same record again changes nothing",
     );
-    let put = Put {
-        record: &short,
-        expected: None,
-        due: at(55),
-        own: false,
-        source: Source::UNKNOWN,
-        sender: None,
-    };
+    let put = Put::new(&short, at(55));
     same(
         &store.put_with(put),
         &Verdict::Unchanged,
@@ -80,12 +73,8 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
     );
     let stale = Verdict::Stale { current: 6 };
     let put = Put {
-        record: &old,
-        expected: None,
-        due: at(1),
-        own: true,
-        source: Source::UNKNOWN,
-        sender: None,
+        own: Some(DAY),
+        ..Put::new(&old, at(1))
     };
     same(
         &store.put_with(put),
@@ -95,7 +84,7 @@ pub(super) fn mutable(samples: &Samples, open: Open<'_>) {
     let kept = store.flushed(&new);
     same(&kept.raw, new.as_raw(), "the greatest sequence number stays");
     rule(
-        !kept.own && kept.due != at(1),
+        kept.own.is_none() && kept.due != at(1),
         "a stale record changes neither due time nor own",
     );
     same(
@@ -212,7 +201,7 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
             record: &record,
             expected: Some(expected),
             due: NOW,
-            own: false,
+            own: None,
             source: Source::UNKNOWN,
             sender: None,
         })
@@ -250,46 +239,62 @@ pub(super) fn own(samples: &Samples, open: Open<'_>) {
     let version = |seq| samples.mutable(b"own", seq, Some(b"value"));
     let (first, second) = (version(1), version(2));
     let put = |record, own| Put {
-        record,
-        expected: None,
-        due: NOW,
         own,
-        source: Source::UNKNOWN,
-        sender: None,
+        ..Put::new(record, NOW)
     };
-    store.put_with(put(&first, false));
-    rule(!store.flushed(&first).own, "a record of others is not own");
+    store.put_with(put(&first, None));
+    rule(
+        store.flushed(&first).own.is_none(),
+        "a record of others is not own",
+    );
     same(
-        &store.put_with(put(&first, true)),
+        &store.put_with(put(&first, Some(DAY))),
         &Verdict::Unchanged,
         "the same version changes nothing",
     );
     rule(
-        store.flushed(&first).own,
+        store.flushed(&first).own == Some(DAY),
         "a put of our own makes an unchanged record own",
     );
-    store.put_with(put(&first, false));
-    rule(store.flushed(&first).own, "a record once own stays own");
+    store.put_with(put(&first, None));
+    rule(
+        store.flushed(&first).own == Some(DAY),
+        "a record once own stays own",
+    );
+    store.put_with(put(&first, Some(DAY / 2)));
+    rule(
+        store.flushed(&first).own == Some(DAY),
+        "an own record keeps the longest lifetime",
+    );
     let later = Put {
         due: at(5),
-        ..put(&first, false)
+        ..put(&first, None)
     };
     store.put_with(later);
     rule(
         store.flushed(&first).due == NOW,
         "a put of others does not put off an own record",
     );
-    store.put_with(Put { own: true, ..later });
+    store.put_with(Put {
+        own: Some(DAY),
+        ..later
+    });
     rule(
         store.flushed(&first).due == at(5),
         "a put of our own moves the due time of an own record",
     );
-    store.put_with(put(&first, true));
-    store.put_with(put(&second, false));
-    rule(store.flushed(&second).own, "own goes over to the next version");
+    store.put_with(put(&first, Some(DAY)));
+    store.put_with(put(&second, None));
+    rule(
+        store.flushed(&second).own.is_some(),
+        "own goes over to the next version",
+    );
     store.remove(&second.slot());
-    store.put_with(put(&second, false));
-    rule(!store.flushed(&second).own, "own ends when the slot is removed");
+    store.put_with(put(&second, None));
+    rule(
+        store.flushed(&second).own.is_none(),
+        "own ends when the slot is removed",
+    );
 }
 
 pub(super) fn remove(samples: &Samples, open: Open<'_>) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kad_core::{Key, Kind, MAX_VALUE, NodeId, Slot};
 
 use super::samples::{END, Samples, at, key};
-use super::{Open, Scan, Tested, due_at, rule, same, scan_pages, unlimited};
+use super::{Open, Put, Scan, Tested, rule, same, scan_pages, unlimited};
 use kad_store::MAX_PAGE_BYTES;
 
 const LOWEST: Key = Key::from_limbs([0; 4]);
@@ -84,15 +84,15 @@ pub(super) fn ranges(samples: &Samples, open: Open<'_>) {
 
 pub(super) fn slots_of(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
-    // The card of the owner lies at its id, so all three kinds of slot meet under one key.
-    let card = samples.mutable(b"", 1, Some(b"card"));
-    let meeting = card.key();
+    // The peer record of the owner lies at its id, so all three kinds of slot meet under one key.
+    let peer_record = samples.mutable(b"", 1, Some(b"card"));
+    let meeting = peer_record.key();
     let [a, b, c, d] = meeting.to_limbs();
     let neighbours = [
         Key::from_limbs([a, b, c, d.wrapping_sub(1)]),
         Key::from_limbs([a, b, c, d.wrapping_add(1)]),
     ];
-    store.keep(&card);
+    store.keep(&peer_record);
     let mut providers = BTreeSet::new();
     for number in 1..=9 {
         let record = samples.provider(number, meeting, 0, Some(b"here"));
@@ -153,7 +153,7 @@ pub(super) fn pages(samples: &Samples, open: Open<'_>) {
     for i in 0..60 {
         let record = samples.numbered(i);
         let due = at(if i % 3 == 0 { 0 } else { 100 });
-        store.put_with(due_at(&record, due));
+        store.put_with(Put::new(&record, due));
         slots.insert(record.slot());
     }
     store.flush();
@@ -228,7 +228,7 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
         let mut store = Tested(open(unlimited()));
         let there: Vec<_> = (0..40).map(|i| samples.numbered(i)).collect();
         for record in &there {
-            store.put_with(due_at(record, at(50)));
+            store.put_with(Put::new(record, at(50)));
         }
         store.flush();
         let scan = Scan {
@@ -245,12 +245,12 @@ pub(super) fn while_writing(samples: &Samples, open: Open<'_>) {
                 samples.numbered(1000 + 2 * turn),
                 samples.numbered(1001 + 2 * turn),
             ];
-            store.put_with(due_at(&new[0], at(turn % 100)));
-            store.put_with(due_at(&new[1], at(turn % 100)));
+            store.put_with(Put::new(&new[0], at(turn % 100)));
+            store.put_with(Put::new(&new[1], at(turn % 100)));
             store.flush();
             store.remove(&new[1].slot());
             for (i, record) in there.iter().enumerate() {
-                store.put_with(due_at(record, at((turn * 31 + i as u64) % 100)));
+                store.put_with(Put::new(record, at((turn * 31 + i as u64) % 100)));
             }
             for record in &page.records {
                 rule(record.due <= at(100), "what is not due is not found");

@@ -1,8 +1,8 @@
-//! Who may hold how much: the node itself, and each sender.
+//! Quotas of the node itself and of each sender.
 
 use kad_core::{Key, NodeId, Record, Source, Verdict};
 
-use super::samples::{DUE, END, Samples, at, key};
+use super::samples::{DAY, DUE, END, Samples, at, key};
 use super::{Limits, Open, Put, Scan, Tested, rule, same, unlimited};
 
 pub(super) const ALICE: Source = Source::new(1);
@@ -16,25 +16,21 @@ pub(super) fn around_zero() -> Limits {
     }
 }
 
-/// A record that lies at a key: what somebody provides.
+/// A provider record at the given key.
 pub(super) fn lying_at(samples: &Samples, key: Key) -> Record {
     samples.provider(1, key, 0, Some(b"here"))
 }
 
 pub(super) const fn from(record: &Record, source: Source) -> Put<'_> {
     Put {
-        record,
-        expected: None,
-        due: DUE,
-        own: false,
         source,
-        sender: None,
+        ..Put::new(record, DUE)
     }
 }
 
 pub(super) const fn of_our_own(record: &Record) -> Put<'_> {
     Put {
-        own: true,
+        own: Some(DAY),
         ..from(record, Source::UNKNOWN)
     }
 }
@@ -76,7 +72,7 @@ pub(super) fn own_apart(samples: &Samples, open: Open<'_>) {
     );
     store.flush();
     rule(
-        !store.flushed(&samples.numbered(1)).own,
+        store.flushed(&samples.numbered(1)).own.is_none(),
         "what was refused is as it was",
     );
     rule(
@@ -246,7 +242,7 @@ pub(super) fn sender_bytes(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn tally(samples: &Samples, open: Open<'_>) {
+pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
         max_records: 3,
         max_records_per_source: 1,
@@ -267,14 +263,14 @@ pub(super) fn tally(samples: &Samples, open: Open<'_>) {
     store.put(&at(4));
     store.put(&at(30));
     store.flush();
-    let tally = store.0.tally();
+    let stats = store.0.eviction_stats();
     let told = [
-        tally.evicted,
-        tally.displaced,
-        tally.full_store,
-        tally.full_source,
-        tally.full_key,
-        tally.full_own,
+        stats.evicted,
+        stats.displaced,
+        stats.full_store,
+        stats.full_source,
+        stats.full_key,
+        stats.full_own,
     ];
     same(
         &told,

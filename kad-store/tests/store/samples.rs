@@ -7,11 +7,14 @@ use kad_core::{
 /// The time at which the samples are made.
 pub(super) const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-/// When records are due that nobody gave another time.
+/// The default time at which records are due.
 pub(super) const DUE: UnixTime = UnixTime::from_secs(1_800_003_600);
 
-/// The end of records that nobody gave another one.
+/// The default expiry of records.
 pub(super) const END: UnixTime = UnixTime::from_secs(1_800_086_400);
+
+/// The lifetime of own records.
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
 /// Makes records of a network of its own.
 pub(super) struct Samples {
@@ -52,7 +55,7 @@ impl Samples {
         Record::immutable(value, expiry, &self.rules, NOW).expect("a sample keeps the rules")
     }
 
-    /// An immutable record that is told from others by its number.
+    /// An immutable record identified by its number.
     pub(super) fn numbered(&self, number: u64) -> Record {
         self.immutable(&number.to_be_bytes(), END)
     }
@@ -79,7 +82,7 @@ impl Samples {
         Record::mutable(&self.owner, &version, &self.rules, NOW).expect("a sample keeps the rules")
     }
 
-    /// What the provider of this number says of a key, so many seconds after [`NOW`]; `None` withdraws.
+    /// What the provider of this number says of a key, the given number of seconds after [`NOW`]; `None` withdraws.
     pub(super) fn provider(&self, number: u8, key: Key, issued: u64, payload: Option<&[u8]>) -> Record {
         let issued = at(issued);
         let announcement = Announcement {

@@ -1,9 +1,10 @@
 //! The two times of a record: when it ends, and when it is due.
 
-use kad_core::Verdict;
+use kad_core::{Due, Duration, Prefix, StoreReply, Verdict};
+use kad_store::answer;
 
-use super::samples::{NOW, Samples, at};
-use super::{Open, Put, Scan, Tested, due_at, rule, same, unlimited};
+use super::samples::{DAY, NOW, Samples, at};
+use super::{Open, Put, Scan, Tested, rule, same, unlimited};
 
 pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
@@ -93,19 +94,19 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     );
     let signed = samples.mutable(b"signed", 1, Some(b"value"));
     let own = |record| Put {
-        own: true,
-        ..due_at(record, NOW)
+        own: Some(DAY),
+        ..Put::new(record, NOW)
     };
     store.put_with(own(&kept));
     store.put_with(own(&signed));
-    store.put_with(due_at(&of_others, NOW));
+    store.put_with(Put::new(&of_others, NOW));
     let late = signed.expiry();
     same(
         &store.expire(late, 9),
         &2,
         "own values do not expire before a flush",
     );
-    store.put_with(due_at(&of_others, NOW));
+    store.put_with(Put::new(&of_others, NOW));
     store.flush();
     same(
         &store.expire(late, 9),
@@ -123,8 +124,8 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     store.flush();
     same(&store.expire(late, 9), &0, "a renewed own value does not expire");
     store.remove(&kept.slot());
-    store.put_with(due_at(&of_others, NOW));
-    store.put_with(due_at(&kept, NOW));
+    store.put_with(Put::new(&of_others, NOW));
+    store.put_with(Put::new(&kept, NOW));
     store.flush();
     same(
         &store.expire(late, 9),
@@ -133,11 +134,48 @@ pub(super) fn expiry_of_own(samples: &Samples, open: Open<'_>) {
     );
 }
 
+pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
+    let mut store = Tested(open(unlimited()));
+    let week = samples.longest();
+    let value = samples.immutable(b"published", NOW + week);
+    store.put_with(Put {
+        own: Some(week),
+        ..Put::new(&value, NOW + DAY)
+    });
+    // Each day the node republishes it, and notes the new expiry and due time some seconds later.
+    for day in 1..=10 {
+        store.flush();
+        let now = NOW + DAY * day;
+        let ask = Due {
+            within: Prefix::ALL,
+            after: None,
+            by: now,
+            or_from: now + week,
+            limit: 10,
+            own: true,
+        };
+        let reply = answer::due(&store.0.reader(), samples.rules(), &ask, now, |_, _| {});
+        let Ok(StoreReply::Due(due)) = reply else {
+            panic!("{reply:?}");
+        };
+        same(&due.len(), &1, "an own value is due each day");
+        same(
+            &due[0].record.expiry(),
+            &(now + week),
+            "an own value is renewed with the lifetime that it was published with",
+        );
+        store.put_with(Put {
+            own: Some(week - Duration::from_secs(5)),
+            ..Put::new(&due[0].record, now + DAY)
+        });
+    }
+}
+
 pub(super) fn due(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(unlimited()));
     let records: Vec<_> = (0..50).map(|i| samples.numbered(i)).collect();
     for (record, i) in records.iter().zip(0..) {
-        store.put_with(due_at(record, at(i)));
+        store.put_with(Put::new(record, at(i)));
     }
     store.flush();
     let scan = |store: &Tested, secs| store.scan(Scan::all(7).due_by(at(secs)));
@@ -173,12 +211,12 @@ pub(super) fn due(samples: &Samples, open: Open<'_>) {
     );
     for record in &records[..10] {
         same(
-            &store.put_with(due_at(record, at(1000))),
+            &store.put_with(Put::new(record, at(1000))),
             &Verdict::Unchanged,
             "the same record changes nothing",
         );
     }
-    store.put_with(due_at(&records[49], at(1)));
+    store.put_with(Put::new(&records[49], at(1)));
     store.flush();
     let due = scan(&store, 19);
     same(

@@ -1,4 +1,4 @@
-//! Members of a daemon's network that are no nodes, and plain clients: whoever sends what no node would.
+//! Transports and plain QUIC clients in the network of a daemon, which can send any data.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,6 @@ pub(crate) fn now() -> UnixTime {
     UnixTime::from_secs(since.unwrap().as_secs())
 }
 
-/// Identities without end.
 pub(crate) fn key(number: u64) -> Keypair {
     let mut secret = [0xa7; 32];
     secret[..8].copy_from_slice(&number.to_be_bytes());
@@ -44,7 +43,6 @@ pub(crate) fn member(number: u64) -> QuicTransport {
     QuicTransport::bind(QuicConfig::new(key(number), network(), vec![LOOPBACK])).unwrap()
 }
 
-/// Who and where a daemon is.
 pub(crate) fn target(daemon: &Daemon) -> Contact<QuicAddress> {
     Contact::new(daemon.id.parse().unwrap(), daemon.address.parse().unwrap())
 }
@@ -59,10 +57,13 @@ pub(crate) fn ping() -> Bytes {
 
 pub(crate) fn find_node(number: u64) -> Bytes {
     let target = Key::from_limbs([number.wrapping_mul(0x9e37_79b9_7f4a_7c15), 0, 0, number]);
-    frame(&Request::FindNode { target, card: false })
+    frame(&Request::FindNode {
+        target,
+        peer_record: false,
+    })
 }
 
-/// What an honest node that knows nobody and holds nothing says.
+/// The answer of an honest node without contacts and records.
 pub(crate) fn fair_answer(asked: &Bytes) -> Bytes {
     let (closer, unix) = (Vec::new(), now());
     let answer: Response<QuicAddress> = match codec().decode_request(unix, asked.clone()) {
@@ -71,7 +72,10 @@ pub(crate) fn fair_answer(asked: &Bytes) -> Bytes {
                 unix,
                 observed: QuicAddress::from(SocketAddr::from(([127, 0, 0, 1], 1))),
             },
-            Request::FindNode { .. } => Response::Nodes { closer, card: None },
+            Request::FindNode { .. } => Response::Nodes {
+                closer,
+                peer_record: None,
+            },
             Request::FindValue(_) => Response::Values {
                 found: Vec::new(),
                 next: None,
@@ -95,7 +99,7 @@ pub(crate) fn fair_answer(asked: &Bytes) -> Bytes {
     codec().encode_response(unix, &answer).unwrap()
 }
 
-/// Answers all that a member is asked, for as long as it is open.
+/// Answers all requests to a transport until it is closed.
 pub(crate) fn answer_fairly(node: &Arc<QuicTransport>) -> tokio::task::JoinHandle<()> {
     let serving = node.clone();
     tokio::spawn(async move {
@@ -105,7 +109,7 @@ pub(crate) fn answer_fairly(node: &Arc<QuicTransport>) -> tokio::task::JoinHandl
     })
 }
 
-/// Asks, and reads the answer as one to a request.
+/// Sends a request, and decodes the answer.
 pub(crate) async fn answer_to(
     from: &QuicTransport,
     to: &Contact<QuicAddress>,
@@ -116,13 +120,13 @@ pub(crate) async fn answer_to(
     codec().decode_response(now(), answer.frame, asked).unwrap()
 }
 
-/// A plain client of many identities on one socket, which never answers and reads only what it wants to.
-pub(crate) struct Crowd {
+/// A plain QUIC client with many identities on one socket, which answers no requests.
+pub(crate) struct Clients {
     endpoint: quinn::Endpoint,
     transport: Arc<quinn::TransportConfig>,
 }
 
-impl Crowd {
+impl Clients {
     pub(crate) fn new(transport: quinn::TransportConfig) -> Self {
         Self {
             endpoint: quinn::Endpoint::client(LOOPBACK).unwrap(),
@@ -130,7 +134,7 @@ impl Crowd {
         }
     }
 
-    /// Connects as one of them.
+    /// Connects with one of them.
     pub(crate) async fn connect(
         &self,
         number: u64,
@@ -143,7 +147,7 @@ impl Crowd {
     }
 }
 
-/// The code with which a daemon refuses a stream, or what it sent instead.
+/// The code with which a daemon resets a stream, or the data that it sent instead.
 pub(crate) async fn reset_code(recv: &mut quinn::RecvStream) -> Result<u64, Vec<u8>> {
     match nodes::soon(recv.read_to_end(kad_net::MAX_FRAME)).await {
         Ok(answer) => Err(answer),

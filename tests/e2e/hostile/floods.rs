@@ -1,4 +1,4 @@
-//! Too much at once.
+//! Too many requests, streams and connections.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,10 +9,10 @@ use kad_net::Transport as _;
 use kad_net::quic::{QuicAddress, QuicError, QuicTransport};
 
 use super::Trial;
-use super::attackers::{Crowd, answer_fairly, answer_to, find_node, frame, member, ping, target};
+use super::attackers::{Clients, answer_fairly, answer_to, find_node, frame, member, ping, target};
 use super::nodes::{eventually, soon};
 
-/// Asks so many questions at once; returns how many were answered, and how many were refused as too many.
+/// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
 async fn flood(attacker: &QuicTransport, to: &Contact<QuicAddress>, questions: u64) -> (usize, usize) {
     let asked = (0..questions).map(|number| attacker.request(to, find_node(number)));
     let all = soon(futures::future::join_all(asked)).await;
@@ -30,7 +30,7 @@ async fn flood(attacker: &QuicTransport, to: &Contact<QuicAddress>, questions: u
     (answered, refused)
 }
 
-/// A handshake into a crowd of two thousand others takes no longer.
+/// Limit on a handshake beside two thousand others.
 const NEWCOMER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
 
 #[tokio::test]
@@ -55,23 +55,23 @@ async fn ten_thousand_requests_at_once_from_one_peer() {
 #[tokio::test]
 async fn a_hundred_peers_with_all_the_requests_they_may_have() {
     let mut trial = Trial::begin().await;
-    let (crowd, to) = (
-        Crowd::new(quinn::TransportConfig::default()),
+    let (clients, to) = (
+        Clients::new(quinn::TransportConfig::default()),
         target(&trial.daemon),
     );
     trial.measure().await;
 
     let ask = |connection: quinn::Connection, number| async move {
         let (mut send, mut recv) = connection.open_bi().await?;
-        // The stream may be refused before all of it is written.
+        // The stream may be reset before all data is written.
         let _ = send.write_all(&[&[1], &find_node(number)[..]].concat()).await;
         let _ = send.finish();
         Ok::<_, quinn::ConnectionError>(recv.read_to_end(kad_net::MAX_FRAME).await.is_ok())
     };
     let peer = |number: u64| {
-        let (crowd, to) = (&crowd, &to);
+        let (clients, to) = (&clients, &to);
         async move {
-            let connection = crowd.connect(1_000 + number, to).await.unwrap();
+            let connection = clients.connect(1_000 + number, to).await.unwrap();
             let all = (0..400).map(|n| ask(connection.clone(), 400 * number + n));
             let all = futures::future::join_all(all).await;
             all.into_iter()
@@ -90,22 +90,22 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
         println!("100 peers with 400 requests each: {answered} answered");
         assert!(answered > 0);
     }
-    // The honest peer has its share; where the machine held it up, it may come with more than that at once.
+    // The honest peer has its share. After a pause of the machine, it may exceed it.
     trial.judge_with("requests of many", 5).await;
 }
 
 #[tokio::test]
 async fn two_thousand_connections_of_as_many_identities() {
     const IDENTITIES: u64 = 2_000;
-    /// What the pool holds, and as many again that are finishing.
+    /// The size of the pool, and as many connections that are closing.
     const MOST_OPEN: usize = 2 * 128;
     const LOOKS_BETWEEN_WORDS: usize = 50;
     let mut trial = Trial::begin().await;
-    let (crowd, to) = (
-        Crowd::new(quinn::TransportConfig::default()),
+    let (clients, to) = (
+        Clients::new(quinn::TransportConfig::default()),
         target(&trial.daemon),
     );
-    let warm: Vec<_> = (0..200).map(|n| crowd.connect(10_000 + n, &to)).collect();
+    let warm: Vec<_> = (0..200).map(|n| clients.connect(10_000 + n, &to)).collect();
     soon(
         futures::stream::iter(warm)
             .buffer_unordered(16)
@@ -115,7 +115,7 @@ async fn two_thousand_connections_of_as_many_identities() {
     trial.measure().await;
 
     let started = Instant::now();
-    let all = (0..IDENTITIES).map(|n| crowd.connect(20_000 + n, &to));
+    let all = (0..IDENTITIES).map(|n| clients.connect(20_000 + n, &to));
     let all: Vec<_> = soon(
         futures::stream::iter(all.map(|c| async {
             tokio::time::timeout(NEWCOMER_PATIENCE, c)
@@ -129,12 +129,12 @@ async fn two_thousand_connections_of_as_many_identities() {
     let mut open: Vec<_> = all.into_iter().filter_map(Result::ok).collect();
     let opened = open.len();
     println!("{opened} of {IDENTITIES} handshakes in {:?}", started.elapsed());
-    assert!(opened >= 500, "{opened} connections are no attack");
+    assert!(opened >= 500, "only {opened} connections were opened");
     let asked = [&[1], &ping()[..]].concat();
     let mut looks = 0;
     eventually("the rest is closed", || {
         open.retain(|connection| connection.close_reason().is_none());
-        // A farewell may be lost; who then speaks is told again. Not at every look, which would be another flood.
+        // A closing packet may be lost. Another packet of the client causes a new one, but not at every check.
         looks += 1;
         let silent = if looks % LOOKS_BETWEEN_WORDS == 0 {
             MOST_OPEN
@@ -149,7 +149,7 @@ async fn two_thousand_connections_of_as_many_identities() {
         open.len() <= MOST_OPEN
     })
     .await;
-    // Who comes now is let in; the first handshake may still run into the crowd.
+    // New connections are accepted now; the first handshake may still collide with the flood.
     let mut answers = Vec::new();
     for newcomer in 2..5 {
         let asking = member(newcomer);
@@ -168,11 +168,11 @@ async fn two_thousand_connections_of_as_many_identities() {
     trial.judge("connections").await;
 }
 
-/// Who the daemon knows near an id, as a stranger hears it.
+/// The contacts of the daemon near an id.
 async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: NodeId) -> bool {
     let asked = Request::FindNode {
         target: id.to_key(),
-        card: false,
+        peer_record: false,
     };
     match answer_to(stranger, daemon, frame(&asked), &asked).await {
         Response::Nodes { closer, .. } => closer.iter().any(|contact| contact.id == id),
@@ -181,7 +181,7 @@ async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: Node
 }
 
 #[tokio::test]
-async fn a_thousand_identities_do_not_drive_out_who_answers() {
+async fn a_thousand_identities_do_not_displace_live_contacts() {
     let mut trial = Trial::begin().await;
     let (to, friend, stranger) = (target(&trial.daemon), Arc::new(member(3)), member(4));
     let id = friend.local().id;
@@ -190,11 +190,11 @@ async fn a_thousand_identities_do_not_drive_out_who_answers() {
     soon(async { while !knows(&stranger, &to, id).await {} }).await;
     trial.measure().await;
 
-    let crowd = Crowd::new(quinn::TransportConfig::default());
+    let clients = Clients::new(quinn::TransportConfig::default());
     let ask = |number: u64| {
-        let (crowd, to) = (&crowd, &to);
+        let (clients, to) = (&clients, &to);
         async move {
-            let connection = crowd.connect(30_000 + number, to).await.ok()?;
+            let connection = clients.connect(30_000 + number, to).await.ok()?;
             let (mut send, mut recv) = connection.open_bi().await.ok()?;
             send.write_all(&[&[1], &ping()[..]].concat()).await.ok()?;
             send.finish().ok()?;

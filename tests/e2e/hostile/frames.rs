@@ -1,16 +1,18 @@
-//! Frames that are none, and members that are none: refused by name, and the connection goes on.
+//! Malformed frames and false identities.
 
 use bytes::Bytes;
 use kad_core::{Contact, NetworkId, Parameters, Rejection, Request, Response};
 use kad_net::quic::{QuicConfig, QuicError, QuicTransport};
 use kad_net::{MAX_FRAME, Transport as _};
 
-use super::attackers::{Crowd, LOOPBACK, answer_to, find_node, frame, key, member, ping, reset_code, target};
+use super::attackers::{
+    Clients, LOOPBACK, answer_to, find_node, frame, key, member, ping, reset_code, target,
+};
 use super::nodes::{Plain, soon};
 use crate::process::Daemon;
 
 #[tokio::test]
-async fn frames_that_are_none_are_refused_by_name() {
+async fn malformed_frames_are_refused_with_a_reason() {
     let daemon = Daemon::start::<&str>(&[]);
     let (attacker, to) = (member(1), target(&daemon));
     let refused = async |bytes: &[u8]| {
@@ -43,7 +45,7 @@ async fn frames_that_are_none_are_refused_by_name() {
         Rejection::Malformed,
         "more records than there are"
     );
-    // A segment of the records with all replicas, and the fingerprint of none.
+    // A segment of the records with all replicas, and the fingerprint of no record.
     let part = |bits: u8, length: u8| vec![bits, length, 0, 0];
     let compare = |parts: &[Vec<u8>]| [&[1, 5, 0, parts.len() as u8], &parts.concat()[..], &[0]].concat();
     for (frame, why) in [
@@ -98,31 +100,31 @@ async fn frames_that_are_none_are_refused_by_name() {
     );
 
     let answer = soon(attacker.request(&to, ping())).await.unwrap();
-    assert!(answer.warm, "the connection outlived all of it");
+    assert!(answer.warm, "the connection was closed");
     assert_eq!(attacker.stats().dialled, 1);
 }
 
 #[tokio::test]
-async fn streams_that_carry_no_frame_are_refused_by_a_code() {
+async fn streams_without_a_frame_are_reset_with_a_code() {
     let daemon = Daemon::start::<&str>(&[]);
     let to = target(&daemon);
-    let connection = soon(Crowd::new(quinn::TransportConfig::default()).connect(2, &to))
+    let connection = soon(Clients::new(quinn::TransportConfig::default()).connect(2, &to))
         .await
         .unwrap();
     let send = async |bytes: &[u8]| {
         let (mut send, mut recv) = soon(connection.open_bi()).await.unwrap();
-        // It may be refused before all of it is written.
+        // The stream may be reset before all data is written.
         let _ = soon(send.write_all(bytes)).await;
         let _ = send.finish();
         reset_code(&mut recv).await
     };
-    assert_eq!(send(&vec![1; MAX_FRAME + 2]).await, Ok(2), "a frame too large");
+    assert_eq!(send(&vec![1; MAX_FRAME + 2]).await, Ok(2), "an oversized frame");
     assert_eq!(
         send(&[7, 1, 1, 0, 0]).await,
         Ok(3),
         "a kind of stream of some later version"
     );
-    assert_eq!(send(&[]).await, Ok(3), "nothing");
+    assert_eq!(send(&[]).await, Ok(3), "no frame");
     assert!(
         send(&[&[1], &ping()[..]].concat()).await.is_err(),
         "a request is answered"
@@ -131,7 +133,7 @@ async fn streams_that_carry_no_frame_are_refused_by_a_code() {
 }
 
 #[tokio::test]
-async fn who_is_no_member_or_somebody_else_gets_no_further_than_the_handshake() {
+async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
     let daemon = Daemon::start::<&str>(&[]);
     let to = target(&daemon);
     let elsewhere = NetworkId::new("elsewhere", &Parameters::default());
@@ -141,7 +143,7 @@ async fn who_is_no_member_or_somebody_else_gets_no_further_than_the_handshake() 
         QuicError::OtherNetwork
     );
 
-    // Other parameters are another network, whatever it is called.
+    // Other parameters are another network, even with the same name.
     let parameters = Parameters {
         k: 7,
         ..Parameters::default()
@@ -169,7 +171,7 @@ async fn who_is_no_member_or_somebody_else_gets_no_further_than_the_handshake() 
         Plain::new(Some(&key(3)), "h3"),
     ] {
         let address = kad_net::WireAddress::sockets(&to.address)[0];
-        // In TLS 1.3 the client is done first, and hears of its refusal a moment later.
+        // In TLS 1.3, the client completes the handshake before the server can refuse it.
         if let Ok(connection) = soon(nobody.0.connect(address, "nkad").unwrap()).await {
             soon(connection.closed()).await;
         }

@@ -1,4 +1,4 @@
-//! A peer that keeps to the rules while others do not, and notes how long its requests take.
+//! An honest peer, which measures the latency of its requests during an attack.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,39 +14,38 @@ use tokio::time::MissedTickBehavior;
 
 use super::attackers::{answer_fairly, find_node, member, ping};
 
-/// A 99th percentile up to this is never held against a daemon: half of the shortest time after which a node is given
-/// up, the 500 ms of the PING that decides about a contact. Daemon, attacker and other tests share the cores of one
-/// machine, so five times a quiet millisecond would measure the scheduler.
+/// A 99th percentile up to this always passes: half of the shortest timeout, the 500 ms of the PING that decides about
+/// a contact. The test shares the machine with others, so a multiple of the latency at rest would measure the
+/// scheduler.
 pub(crate) const FLOOR: Duration = Duration::from_millis(250);
 
-/// Between two requests. They are sent at this pace whether or not earlier ones were answered, so that one that hangs
-/// does not hide the wait of the others.
+/// Between two requests. The rate does not depend on answers, so that a slow one does not hide the latency of others.
 const PACE: Duration = Duration::from_millis(4);
 
-/// Requests of one connection that a daemon always takes (`QuicLimits::inbound_requests`). Further ones may be refused as
-/// Busy, which says nothing about an attack: where the machine stands still for 20 ms, five of these requests wait.
+/// Requests of one connection that a daemon always accepts (`QuicLimits::inbound_requests`). Further ones may be
+/// refused as Busy, also without an attack: if the machine pauses for 20 ms, five requests wait.
 const SHARE: usize = 2;
 
-/// Requests in a quiet time: enough for a 99th percentile.
+/// Requests before the attack: enough for a 99th percentile.
 const QUIET: usize = 400;
 
-/// On a thread of its own, so that it does not wait for the attacker. Stops when dropped.
+/// Runs on its own thread, so that it does not wait for the attacker. Stops when dropped.
 pub(crate) struct Honest {
     stop: Arc<AtomicBool>,
     took: mpsc::Receiver<Result<Duration, QuicError>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// How a number of requests went.
+/// The results of some requests.
 pub(crate) struct Requests {
     pub(crate) count: usize,
-    /// Refused as too many.
+    /// Refused as Busy.
     pub(crate) busy: usize,
     /// Failed in any other way.
     pub(crate) failed: usize,
     pub(crate) p99: Duration,
     slowest: Duration,
-    /// What the first of those that failed says.
+    /// The first error.
     why: Option<QuicError>,
 }
 
@@ -68,7 +67,7 @@ impl fmt::Display for Requests {
     }
 }
 
-/// Times that the test has not looked at yet: more than a minute of steady asking.
+/// Capacity for unread results: more than a minute of requests.
 const MAX_SAMPLES: usize = 16_384;
 
 impl Honest {
@@ -87,31 +86,31 @@ impl Honest {
         }
     }
 
-    /// The 99th percentile of a time without attacks, from now on.
+    /// Measures the 99th percentile without an attack.
     pub(crate) async fn quiet(&mut self) -> Duration {
         while self.took.try_recv().is_ok() {}
         let mut all = Vec::new();
         while all.len() < QUIET {
-            all.push(self.took.recv().await.expect("it asks on"));
+            all.push(self.took.recv().await.expect("it sends requests"));
         }
         let quiet = Requests::of(all);
         assert_eq!(quiet.failed + quiet.busy, 0, "{quiet}");
         quiet.p99
     }
 
-    /// Requests since the last look that were answered, or failed.
+    /// Number of results since the last call.
     pub(crate) fn asked(&self) -> usize {
         self.took.len()
     }
 
-    /// All since the last look that were answered, or failed, by now.
+    /// All results since the last call.
     pub(crate) async fn so_far(&mut self) -> Requests {
         let mut all = Vec::new();
         while let Ok(one) = self.took.try_recv() {
             all.push(one);
         }
-        // One more, made after the attack: it is answered too.
-        all.push(self.took.recv().await.expect("it asks on"));
+        // One more request, after the attack.
+        all.push(self.took.recv().await.expect("it sends requests"));
         Requests::of(all)
     }
 }
@@ -150,7 +149,7 @@ impl Requests {
     }
 }
 
-/// Pings and asks for contacts in turns, and answers what it is asked.
+/// Sends PING and FIND_NODE in turns, and answers requests.
 async fn ask_steadily(
     to: Contact<QuicAddress>,
     stop: &AtomicBool,

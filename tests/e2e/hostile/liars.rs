@@ -1,4 +1,4 @@
-//! Peers that answer with lies: a node never hands one on, counts it, and lives.
+//! Invalid answers: a node counts them and never forwards them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const SALT: &[u8] = b"salt";
 const TRUTH: &[u8] = b"the truth";
 const LIE: &[u8] = b"a lie";
 
-/// A version that lives for a day.
+/// A version with a lifetime of a day.
 fn version(owner: u64, value: &[u8], issued: UnixTime, rules: &Rules) -> Record {
     let version = MutableVersion {
         salt: SALT,
@@ -37,7 +37,7 @@ fn value(bytes: &[u8]) -> Record {
     Record::immutable(bytes, now() + DAY, &rules(), now()).unwrap()
 }
 
-/// Whose record is looked for.
+/// The owner of the requested record.
 const OWNER: u64 = 31;
 
 fn values(found: Vec<Found>, closer: Vec<Contact<QuicAddress>>) -> Bytes {
@@ -52,7 +52,7 @@ fn encoded(response: &Response<QuicAddress>) -> Bytes {
     codec().encode_response(now(), response).unwrap()
 }
 
-/// An answer with one record, of which one byte is changed, counted from its end.
+/// An answer with a record in which one byte is changed, counted from its end.
 fn damaged(record: &Record, from_the_end: usize) -> Bytes {
     let mut bytes = values(vec![Found::Record(record.clone())], Vec::new()).to_vec();
     let inside = record.as_bytes();
@@ -64,7 +64,7 @@ fn damaged(record: &Record, from_the_end: usize) -> Bytes {
     bytes.into()
 }
 
-/// What a liar answers to every FIND_VALUE, by name.
+/// Invalid answers to FIND_VALUE, by name.
 fn lies() -> Vec<(&'static str, Bytes)> {
     let record = |record| values(vec![Found::Record(record)], Vec::new());
     let elsewhere = Rules::new(
@@ -130,7 +130,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
     ]
 }
 
-/// An answer that was right once.
+/// An outdated answer.
 fn once_right(record: Record, then: UnixTime) -> Bytes {
     let found = vec![Found::Record(record)];
     let answer: Response<QuicAddress> = Response::Values {
@@ -141,7 +141,7 @@ fn once_right(record: Record, then: UnixTime) -> Bytes {
     codec().encode_response(then, &answer).unwrap()
 }
 
-/// A member that answers fairly, except to FIND_VALUE.
+/// A node that is honest except for its answers to FIND_VALUE.
 fn liar(number: u64, lie: Bytes) -> Arc<QuicTransport> {
     let liar = Arc::new(member(number));
     let serving = liar.clone();
@@ -162,7 +162,7 @@ fn door(at: &Contact<QuicAddress>) -> SocketAddr {
     at.address.sockets()[0]
 }
 
-/// A node that knows these.
+/// A node with these contacts.
 async fn node(doors: &[SocketAddr]) -> Node {
     let builder = doors
         .iter()
@@ -172,7 +172,7 @@ async fn node(doors: &[SocketAddr]) -> Node {
     let node = builder.spawn().await.unwrap();
     if !doors.is_empty() {
         soon(node.joined()).await.unwrap();
-        // Joining ends with the first who answers; wait for all.
+        // Joining ends with the first answer; wait for all.
         soon(async {
             while node.contacts().await.unwrap().len() < doors.len() {
                 tokio::task::yield_now().await;
@@ -183,7 +183,7 @@ async fn node(doors: &[SocketAddr]) -> Node {
     node
 }
 
-/// A node that holds both truths.
+/// A node that stores both valid records.
 async fn holder() -> Node {
     let (holder, from) = (node(&[]).await, member(40));
     let records = [value(TRUTH), version(OWNER, TRUTH, now(), &rules())];
@@ -203,7 +203,7 @@ async fn holder() -> Node {
 }
 
 #[tokio::test]
-async fn a_lie_is_never_handed_on_and_is_counted() {
+async fn invalid_answers_are_never_forwarded_and_are_counted() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(100 + number, lie);
         let node = node(&[door(&liar.local())]).await;
@@ -213,13 +213,13 @@ async fn a_lie_is_never_handed_on_and_is_counted() {
             other => panic!("{name}: {other:?}"),
         }
         let after = node.stats().await.unwrap().core;
-        assert_eq!(after.misfits, before.misfits + 1, "{name}");
+        assert_eq!(after.invalid_responses, before.invalid_responses + 1, "{name}");
         soon(node.shutdown()).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_lie_about_a_mutable_record_is_never_handed_on() {
+async fn invalid_answers_about_a_mutable_record_are_never_forwarded() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(200 + number, lie);
         let node = node(&[door(&liar.local())]).await;
@@ -229,13 +229,13 @@ async fn a_lie_about_a_mutable_record_is_never_handed_on() {
             other => panic!("{name}: {other:?}"),
         }
         let after = node.stats().await.unwrap().core;
-        assert_eq!(after.misfits, before.misfits + 1, "{name}");
+        assert_eq!(after.invalid_responses, before.invalid_responses + 1, "{name}");
         soon(node.shutdown()).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn the_truth_is_found_in_spite_of_liars() {
+async fn lookups_succeed_despite_malicious_nodes() {
     let holder = holder().await;
     for (number, (name, lie)) in (0..).step_by(3).zip(lies()) {
         let liars = [0, 1, 2].map(|more| liar(300 + number + more, lie.clone()));
@@ -251,7 +251,7 @@ async fn the_truth_is_found_in_spite_of_liars() {
 }
 
 #[tokio::test]
-async fn contacts_that_are_not_who_they_should_be_are_counted_and_forgotten() {
+async fn contacts_with_another_identity_are_counted_and_removed() {
     let address = Arc::new(member(400)).local().address;
     let nobody = |n| Contact::new(NodeId::from_limbs([n, n, n, n]), address.clone());
     let liar = liar(401, values(Vec::new(), (1..=20).map(nobody).collect()));

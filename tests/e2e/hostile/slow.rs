@@ -1,24 +1,24 @@
-//! Too slow: streams without an end, answers that nobody reads.
+//! Streams without an end, and answers that are not read.
 
 use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 
 use super::Trial;
-use super::attackers::{Crowd, ping, reset_code, target};
+use super::attackers::{Clients, ping, reset_code, target};
 use super::nodes::soon;
 
-/// As many streams as one connection may have.
+/// The limit on streams of a connection.
 const STREAMS: usize = 64;
 
-/// The code that says so.
+/// The code of a timeout.
 const TOO_SLOW: u64 = 4;
 
 #[tokio::test]
-async fn streams_that_say_nothing_or_a_byte_a_second_are_reaped() {
+async fn silent_and_slow_streams_are_closed() {
     let mut trial = Trial::begin().await;
-    let (crowd, to) = (
-        Crowd::new(quinn::TransportConfig::default()),
+    let (clients, to) = (
+        Clients::new(quinn::TransportConfig::default()),
         target(&trial.daemon),
     );
     trial.measure().await;
@@ -26,7 +26,7 @@ async fn streams_that_say_nothing_or_a_byte_a_second_are_reaped() {
     let started = Instant::now();
     let mut peers = Vec::new();
     for number in 0..20 {
-        let connection = soon(crowd.connect(40_000 + number, &to)).await.unwrap();
+        let connection = soon(clients.connect(40_000 + number, &to)).await.unwrap();
         let mut streams = Vec::new();
         for stream in 0..STREAMS {
             let (mut send, mut recv) = soon(connection.open_bi()).await.unwrap();
@@ -69,19 +69,19 @@ async fn streams_that_say_nothing_or_a_byte_a_second_are_reaped() {
 }
 
 #[tokio::test]
-async fn peers_that_do_not_read_their_answers_hold_up_nobody() {
+async fn peers_that_do_not_read_their_answers_delay_no_other() {
     let mut trial = Trial::begin().await;
-    // Not a byte of an answer may be sent to them.
+    // The daemon cannot send them a single byte.
     let mut deaf = quinn::TransportConfig::default();
     deaf.stream_receive_window(0_u32.into());
-    let (crowd, to) = (Crowd::new(deaf), target(&trial.daemon));
+    let (clients, to) = (Clients::new(deaf), target(&trial.daemon));
     trial.measure().await;
 
     let questions = [&[1], &ping()[..]].concat();
     let nonsense = [1, 0, 0, 0];
     let mut waiting = Vec::new();
     for number in 0..40 {
-        let connection = soon(crowd.connect(50_000 + number, &to)).await.unwrap();
+        let connection = soon(clients.connect(50_000 + number, &to)).await.unwrap();
         for stream in 0..STREAMS {
             let (mut send, mut recv) = soon(connection.open_bi()).await.unwrap();
             let sent = if stream % 2 == 0 {
@@ -89,7 +89,7 @@ async fn peers_that_do_not_read_their_answers_hold_up_nobody() {
             } else {
                 &nonsense
             };
-            // It may be refused before it is read.
+            // The stream may be reset before it is read.
             let _ = send.write_all(sent).await;
             let _ = send.finish();
             waiting.push(async move { reset_code(&mut recv).await });
@@ -100,8 +100,8 @@ async fn peers_that_do_not_read_their_answers_hold_up_nobody() {
         .buffer_unordered(held)
         .collect()
         .await;
-    assert!(ends.iter().all(Result::is_ok), "an answer of no bytes");
+    assert!(ends.iter().all(Result::is_ok), "an empty answer");
     println!("{held} answers that nobody reads were given up");
-    // While all of these wait, now and then an honest one comes when the last place has just been taken.
+    // While all of these wait, an honest request sometimes arrives when the limit is just reached.
     trial.judge_with("unread answers", 1).await;
 }

@@ -1,4 +1,4 @@
-//! Records that are none: each entry of a STORE gets its verdict, and none of the bad ones is ever served.
+//! Invalid records in STORE requests.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::process::Daemon;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// A version of the record that an owner has under a salt.
+/// A version of a mutable record.
 fn version(owner: &Keypair, seq: u64, issued: UnixTime, life: Duration, rules: &Rules) -> Record {
     let version = MutableVersion {
         salt: b"salt",
@@ -39,7 +39,7 @@ fn store(entries: Vec<StoreEntry>) -> Request {
     Request::Store { entries }
 }
 
-/// The frame with one byte of a record in it changed, counted from the end of the record.
+/// The frame with one changed byte of its record, counted from the end of the record.
 fn damaged(frame: &Bytes, record: &Record, from_the_end: usize) -> Bytes {
     let (mut bytes, inside) = (frame.to_vec(), record.as_bytes());
     let at = bytes
@@ -50,7 +50,7 @@ fn damaged(frame: &Bytes, record: &Record, from_the_end: usize) -> Bytes {
     bytes.into()
 }
 
-/// The verdicts on a frame that should be a STORE of so many records.
+/// The verdicts on a STORE frame.
 async fn verdicts(
     attacker: &QuicTransport,
     to: &kad_core::Contact<QuicAddress>,
@@ -64,7 +64,7 @@ async fn verdicts(
 }
 
 #[tokio::test]
-async fn bad_records_are_refused_by_name_and_never_served() {
+async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     let daemon = Daemon::start::<&str>(&[]);
     let (attacker, to) = (member(1), target(&daemon));
     let refused = Verdict::Refused;
@@ -125,7 +125,7 @@ async fn bad_records_are_refused_by_name_and_never_served() {
         assert_eq!(verdicts, [refused(RecordError::BadSignature)], "{from_the_end}");
     }
 
-    // One bad entry spoils no other.
+    // An invalid entry does not affect others.
     let (good, bad) = (
         version(&key(16), 1, now, DAY, &rules),
         version(&key(17), 1, now, DAY, &rules),
@@ -142,7 +142,11 @@ async fn bad_records_are_refused_by_name_and_never_served() {
     keys.push(bad.key());
 
     for key in keys {
-        assert_eq!(held(&attacker, &to, key).await, None, "a bad record is served");
+        assert_eq!(
+            held(&attacker, &to, key).await,
+            None,
+            "an invalid record is served"
+        );
     }
     assert_eq!(held(&attacker, &to, good.key()).await, Some(1));
 
@@ -151,7 +155,7 @@ async fn bad_records_are_refused_by_name_and_never_served() {
         ("expired", 1),
         ("future", 1),
         ("bad_lifetime", 1),
-        // Of another network, changed three times, and one among good ones.
+        // From another network, three changed ones, and one among valid ones.
         ("forged", 5),
         ("malformed", 0),
     ] {
@@ -160,7 +164,7 @@ async fn bad_records_are_refused_by_name_and_never_served() {
     assert_eq!(last["stored"], 2);
 }
 
-/// A STORE of one record of these bytes, as no node would send it.
+/// A STORE of one record with any bytes.
 fn store_of(record: &[u8]) -> Bytes {
     let length = u16::try_from(record.len()).unwrap().to_le_bytes();
     let header = [1, 4, 0, 1, 0, 251, length[0], length[1]];
@@ -168,7 +172,7 @@ fn store_of(record: &[u8]) -> Bytes {
 }
 
 #[tokio::test]
-async fn what_is_too_large_or_no_record_at_all_is_refused_by_name_and_counted() {
+async fn oversized_and_malformed_records_are_refused_with_a_reason_and_counted() {
     let daemon = Daemon::start::<&str>(&[]);
     let (attacker, to) = (member(1), target(&daemon));
     let announced = |payload: usize| {
@@ -212,14 +216,14 @@ async fn what_is_too_large_or_no_record_at_all_is_refused_by_name_and_counted() 
 }
 
 #[tokio::test]
-async fn versions_that_follow_each_other_too_fast_are_refused_by_name_and_counted() {
+async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
     let daemon = Daemon::start::<&str>(&[]);
     let (attacker, to, owner) = (member(1), target(&daemon), key(41));
     let entries = (1..=40).map(|seq| entry(version(&owner, seq, now(), DAY, &rules())));
     let asked = store(entries.collect());
     let said = verdicts(&attacker, &to, frame(&asked), &asked).await;
     assert_eq!(said[..16], [Verdict::Stored; 16]);
-    assert_eq!(said[16..], [Verdict::TooOften; 24]);
+    assert_eq!(said[16..], [Verdict::RateLimited; 24]);
     assert_eq!(
         held(
             &attacker,
@@ -229,7 +233,7 @@ async fn versions_that_follow_each_other_too_fast_are_refused_by_name_and_counte
         .await,
         Some(16)
     );
-    // Nobody else has to wait.
+    // Other records are not affected.
     let asked = store(vec![entry(version(&key(42), 1, now(), DAY, &rules()))]);
     assert_eq!(
         verdicts(&attacker, &to, frame(&asked), &asked).await,
@@ -240,7 +244,7 @@ async fn versions_that_follow_each_other_too_fast_are_refused_by_name_and_counte
 }
 
 #[tokio::test]
-async fn versions_go_forward_only() {
+async fn older_versions_are_refused() {
     let daemon = Daemon::start::<&str>(&[]);
     let (attacker, to, owner) = (member(1), target(&daemon), key(21));
     let (now, rules) = (now(), rules());

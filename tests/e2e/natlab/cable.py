@@ -1,9 +1,8 @@
 """cable.py NS_A DEV_A NS_B DEV_B DELAY_MS JITTER_MS LOSS_PERCENT SEED
 
 A link with delay and loss in user space, for kernels without netem: one TAP device in each of two namespaces, every
-frame held for DELAY_MS and up to JITTER_MS more, and lost with LOSS_PERCENT, independently in each direction. Frames
-keep their order. Says "ready" once both devices are
-there; they go when it ends.
+frame delayed by DELAY_MS and up to JITTER_MS more, and dropped with LOSS_PERCENT, independently in each direction.
+Frames keep their order. Prints "ready" once both devices exist; they disappear when it ends.
 """
 
 import ctypes
@@ -21,15 +20,15 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 # From linux/if_tun.h.
 TUNSETIFF, IFF_TAP, IFF_NO_PI = 0x400454CA, 0x0002, 0x1000
 
-# Frames under way at a time: a second of full frames at 100 Mbit/s. A further one is lost, as in any router.
+# Frames in transit: a second of full frames at 100 Mbit/s. Further ones are dropped.
 MAX_HELD = 8192
 
-# Frames taken from one side before the other has its turn.
+# Frames that are read from one side before the other one is read.
 MAX_TAKEN = 64
 
 
 def enter_namespace(name: str) -> None:
-    """From here on the calling thread is in that namespace."""
+    """Moves the calling thread into this namespace."""
     with open(f"/run/netns/{name}", "rb") as file:
         if LIBC.setns(file.fileno(), 0):
             raise OSError(ctypes.get_errno(), f"the namespace {name} cannot be entered")

@@ -1,9 +1,9 @@
 """Plain datagrams, to look at links and routers without kad-node.
 
-    datagrams.py echo IP PORT               sends back what comes, and prints from where it came
-    datagrams.py ask IP PORT COUNT          asks an echo every five milliseconds, and prints how long answers took
-    datagrams.py say PORT IP PORT           from this port: each line of standard input goes there; prints what comes
-    datagrams.py map ROUTER PORT            has the router map this port by NAT-PMP (RFC 6886); prints the outer port
+    datagrams.py echo IP PORT               sends datagrams back, and prints their sources
+    datagrams.py ask IP PORT COUNT          sends one to an echo every five milliseconds, and prints round trips
+    datagrams.py say PORT IP PORT           sends each line of standard input from this port; prints answers
+    datagrams.py map ROUTER PORT            requests a mapping of this port by NAT-PMP (RFC 6886); prints the outer port
 """
 
 import json
@@ -15,7 +15,7 @@ import time
 
 INTERVAL = 0.005
 
-# After the last question.
+# Seconds to wait for answers after the last datagram.
 PATIENCE = 1.0
 
 

@@ -1,4 +1,4 @@
-"""The whole laboratory: the internet in the middle, and homes around it."""
+"""A laboratory: the internet, and the homes that are connected to it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MAX_ROUTERS = 2
 
 CABLE_SECONDS = 10
 
-# What a router has whose line is cut.
+# The rules of a router with an interrupted line.
 CUT = """
 table inet cut {
     chain forward { type filter hook forward priority -300; policy drop; }
@@ -32,7 +32,7 @@ table inet cut {
 
 
 class Lab:
-    """The internet and homes, all named after the lab. A context: what was made is removed at its end."""
+    """The internet and homes. A context manager: everything is removed at its end."""
 
     def __init__(self, name: str, v6: bool = False) -> None:
         _check_name(name)
@@ -41,10 +41,10 @@ class Lab:
         try:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise LabError(f"another lab of the name {name} stands; wait for its end, or take another name") from None
+            raise LabError(f"another lab named {name} is running; wait for its end, or use another name") from None
         self.remove_leftovers(name)
         self.internet = Namespace(f"nl-{name}-pub")
-        # Nobody is to be told of a better way: there is none.
+        # No ICMP redirects: there are no better routes.
         self.internet.settings({"ipv4/ip_forward": 1, "ipv4/conf/all/send_redirects": 0})
         if v6:
             self.internet.with_v6()
@@ -52,7 +52,7 @@ class Lab:
 
     @staticmethod
     def remove_leftovers(name: str) -> None:
-        """Ends and removes what a lab of this name left behind."""
+        """Removes the remains of an earlier lab with this name."""
         for left in leftovers(f"nl-{name}-"):
             remove(left)
 
@@ -75,7 +75,7 @@ class Lab:
         self._lock.close()
 
     def public(self, count: int, per_site: int = 5, first_site: int = 1) -> list[str]:
-        """Gives the internet so many addresses, `per_site` in each /24, no two /24 in one /16. Returns them."""
+        """Adds `count` addresses to the internet, `per_site` in each /24, no two /24 in one /16. Returns them."""
         addresses = [f"11.{first_site + i // per_site}.0.{1 + i % per_site}" for i in range(count)]
         self.internet.ip(*(f"addr add {address}/32 dev lo" for address in addresses))
         return addresses
@@ -177,12 +177,12 @@ class Home:
         router.begin_v6(kind)
 
     def lose_v6(self) -> None:
-        """The router announces no addresses any more: those of the clients are gone, and so is their way out."""
+        """Removes the IPv6 addresses and routes of the clients."""
         for client in self.clients:
             client.namespace.ip("addr flush dev eth0 scope global to 2000::/3", "route flush ::/0")
 
     def regain_v6(self) -> None:
-        """The addresses are back, and what the router has dropped comes through again."""
+        """Restores the addresses and routes, and the filter of the router."""
         self.routers[0].begin_v6(self.v6)
         for client in self.clients:
             client.namespace.ip(*self._v6_of(client))
@@ -191,14 +191,14 @@ class Home:
         return [f"addr replace {client.v6}/64 dev eth0 nodad", f"route replace ::/0 via {self.network_v6}:1"]
 
     def cut(self) -> None:
-        """Nothing gets through the line any more, in either direction, until `mend`."""
+        """Drops all packets of the line, in both directions, until `mend`."""
         self.routers[-1].namespace.nft(CUT)
 
     def mend(self) -> None:
         self.routers[-1].namespace.nft("delete table inet cut")
 
     def sent(self) -> int:
-        """Bytes that have left over the line so far."""
+        """Bytes sent over the line so far."""
         return int(self.routers[-1].namespace.output("cat", "/sys/class/net/wan/statistics/tx_bytes"))
 
     @property
@@ -222,12 +222,12 @@ class Home:
         return client
 
     def take(self, client: Client) -> None:
-        """The client leaves the home in which it is, and comes into this one, where it has another address."""
+        """Moves a client into this home, where it gets another address."""
         client.namespace.ip("link del eth0")
         self._plug(client)
 
     def renumber(self) -> None:
-        """The outer router gets another public address, and loses its mappings."""
+        """Gives the outer router another public address, without its mappings."""
         outer, old = self.routers[-1], self.public
         self._addresses += 1
         gateway = f"22.{self.number}.0.1"
@@ -255,14 +255,14 @@ class Home:
 
 
 class Client:
-    """A machine in a home. Its addresses are those in the home's network, empty if it has none."""
+    """A machine in a home. Its addresses are those in the home's network, or empty."""
 
     def __init__(self, namespace: Namespace, name: str) -> None:
         self.namespace, self.name, self.address, self.v6 = namespace, name, "", ""
 
 
 def _inside(kind: str, number: int, is_last: bool) -> str:
-    """The network behind a router: public, the provider's own (RFC 6598), or what every home has."""
+    """The network behind a router: public, of the provider (RFC 6598), or the private one of every home."""
     if kind in ROUTED:
         return f"22.{number}.1"
     return "192.168.1" if is_last else "100.64.0"

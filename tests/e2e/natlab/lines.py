@@ -14,7 +14,7 @@ from .namespace import LabError, Namespace
 # How long a full buffer takes to drain, as in `kad_net::line`.
 BUFFER_MS = 100
 
-# What may leave at once: two packets, or what a slow kernel timer (250 Hz) lets pass between two ticks.
+# Size of a burst: two packets, or the data between two ticks of a slow kernel timer (250 Hz).
 MIN_BURST = 3200
 TICK_SECONDS = 0.004
 
@@ -55,7 +55,7 @@ def named(text: str) -> Line:
 
 
 def limit(where: Namespace, device: str, rate: int) -> None:
-    """Lets so many bits per second leave through a device. What the buffer does not hold is lost."""
+    """Limits the rate of a device in bits per second. Packets that do not fit into the buffer are dropped."""
     burst = max(MIN_BURST, int(rate / 8 * TICK_SECONDS))
     queue = f"root tbf rate {rate}bit burst {burst} latency {BUFFER_MS}ms"
     where.output("tc", "qdisc", "replace", "dev", device, *queue.split())

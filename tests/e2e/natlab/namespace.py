@@ -14,16 +14,16 @@ from .cable import enter_namespace
 
 NAMESPACES = Path("/run/netns")
 
-# Processes that were told to end have so long; then they are killed.
+# Seconds between SIGTERM and SIGKILL.
 END_SECONDS = 3
 
 
 class LabError(Exception):
-    """The laboratory itself failed; the message says what to do."""
+    """An error of the laboratory itself, with a remedy."""
 
 
 class Namespace:
-    """A namespace that was made by this program. `remove` it."""
+    """A namespace of this program. `remove` it."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -37,31 +37,31 @@ class Namespace:
         _checked(["ip", "-n", self.name, "-batch", "-"], "\n".join(commands) + "\n")
 
     def nft(self, rules: str) -> None:
-        """Applies rules of nftables as a whole."""
+        """Applies rules of nftables atomically."""
         _checked(self.inside("nft", "-f", "-"), rules)
 
     def settings(self, values: dict[str, object]) -> None:
-        """Writes to /proc/sys/net; what this kernel does not have is an error."""
+        """Writes to /proc/sys/net. Fails for settings that this kernel does not have."""
         lines = [f"echo {value} > /proc/sys/net/{name}" for name, value in values.items()]
         _checked(self.inside("sh", "-ec", "\n".join(lines)))
 
     def with_v6(self) -> None:
-        """From now on interfaces here have IPv6. Addresses are used at once: nobody else has them."""
+        """Enables IPv6, without duplicate address detection."""
         self.settings({"ipv6/conf/all/disable_ipv6": 0, "ipv6/conf/all/accept_dad": 0, "ipv6/conf/default/accept_dad": 0})
 
     def inside(self, *command: str) -> list[str]:
-        """The command as one that runs in this namespace."""
+        """The command line that runs a command in this namespace."""
         return ["ip", "netns", "exec", self.name, *command]
 
     def output(self, *command: str) -> str:
         return _checked(self.inside(*command))
 
     def start(self, *command: str, **options: object) -> subprocess.Popen:
-        """Starts a process here. It gets a session of its own, so that Ctrl-C reaches only the one who started it."""
+        """Starts a process here. It gets its own session, so that Ctrl-C does not reach it."""
         return subprocess.Popen(self.inside(*command), start_new_session=True, **options)
 
     def within(self, action: Callable[[], None]) -> None:
-        """Runs an action here, in a thread of its own, as a thread can be in another namespace than its process."""
+        """Runs an action here, in its own thread, because namespaces belong to threads."""
         failed: list[BaseException] = []
 
         def enter() -> None:
@@ -78,12 +78,12 @@ class Namespace:
             raise LabError(f"{self.name}: {failed[0]}") from failed[0]
 
     def remove(self) -> None:
-        """Ends what runs here, and removes the namespace."""
+        """Ends all processes here, and removes the namespace."""
         remove(self.name)
 
 
 def remove(name: str) -> None:
-    """Ends what still runs in a namespace, and removes it. One that is not there is none to remove."""
+    """Ends all processes in a namespace, and removes it, if it exists."""
     if not (NAMESPACES / name).exists():
         return
     _end(name)
@@ -91,7 +91,7 @@ def remove(name: str) -> None:
 
 
 def leftovers(prefix: str) -> list[str]:
-    """The namespaces whose names begin so."""
+    """The namespaces with this prefix."""
     if not NAMESPACES.is_dir():
         return []
     return sorted(path.name for path in NAMESPACES.iterdir() if path.name.startswith(prefix))

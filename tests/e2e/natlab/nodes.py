@@ -1,7 +1,7 @@
-"""kad-node in the laboratory: processes in namespaces, and what they say.
+"""Processes of kad-node in the laboratory, and their output.
 
 The program is $KAD_NODE, or `kad-node` on the path; the public network is the example of that name beside it. Every
-wait here ends: with what was waited for, or with an error that says what that was, and what the process said last.
+wait has a time limit; its error has the last output of the process.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from .tests import Failed
 NETWORK = "natlab"
 PORT = 4000
 
-# What the log of a daemon says when its role changes.
-SERVES, ASKS = "this node serves from now on", "this node only asks from now on"
+# The log messages of a daemon when its role changes.
+SERVES, ASKS = "switched to server mode", "switched to client mode"
 
-# A node in a release build starts at once; a debug build with a hundred nodes takes its time.
+# A debug build with a hundred nodes starts slowly.
 START_SECONDS = 120
 END_SECONDS = 5
 
-# Lines that are kept of each output; those that come later are dropped.
+# Limit on the lines of each output; later ones are dropped.
 MAX_LINES = 50_000
 
-# How much of what a process said is told when it failed.
-TOLD_LINES = 12
+# Lines of output in an error message.
+SHOWN_LINES = 12
 
 
 def kad_node() -> str:
@@ -51,7 +51,7 @@ def example(name: str) -> str:
 
 
 class Lines:
-    """What comes out of a stream, line by line, with the time at which it came."""
+    """The lines of a stream, each with the time when it arrived."""
 
     def __init__(self, stream) -> None:
         self.stream, self.ended = stream, False
@@ -75,7 +75,7 @@ class Lines:
             return list(self._lines)
 
     def wait(self, fits: Callable[[str], bool], seconds: float, begin: int = 0) -> tuple[float, str] | None:
-        """The first line that fits, from number `begin` on; none if the time or the stream ends before."""
+        """The first matching line from number `begin` on, or None if the time or the stream ends."""
         until, looked = time.monotonic() + seconds, begin
         with self._changed:
             while True:
@@ -89,12 +89,12 @@ class Lines:
                 self._changed.wait(left)
 
     def last(self) -> str:
-        return "\n".join(text for _, text in self.all()[-TOLD_LINES:])
+        return "\n".join(text for _, text in self.all()[-SHOWN_LINES:])
 
 
 class Process:
-    """A process in a namespace; a context: it is ended when that ends. Standard output is read in lines, unless it is
-    for the caller (`raw`), or it and standard input are files of the caller's."""
+    """A process in a namespace. A context manager: the process ends with it. Standard output is read in lines, unless the
+    caller reads it (`raw`) or passes a file."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Process:
         stdout=subprocess.PIPE,
     ) -> None:
         self.command = command
-        # No settings of the one who runs the tests may leak in.
+        # The settings of the user do not apply to tests.
         foreign = ("KAD_", "XDG_", "RUST_")
         environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
         if log:
@@ -131,7 +131,7 @@ class Process:
             raise Failed(f"{self.called()} did not end within {seconds} s; {self.said()}") from None
 
     def said(self) -> str:
-        # What was said last may still be on its way through the pipe.
+        # The last output may still be in the pipe.
         for lines in (self.out, self.errors):
             if lines and self.process.poll() is not None:
                 lines._thread.join(END_SECONDS)
@@ -147,7 +147,7 @@ class Process:
         return json.loads(found[1])
 
     def kill(self) -> None:
-        """Without any goodbye."""
+        """Ends it without notice."""
         self.process.kill()
         self.process.wait()
 
@@ -160,7 +160,7 @@ class Process:
                 self.process.kill()
                 self.process.wait()
         for stream in (self.process.stdin, self.process.stdout, self.process.stderr):
-            # A reader that still has the stream closes it when it is done.
+            # Readers close their streams themselves.
             if stream and not (stream is not self.process.stdin and _is_read(self, stream)):
                 try:
                     stream.close()
@@ -181,7 +181,7 @@ class PublicNetwork(Process):
         public = lab.public(count)
         addresses = [f"{address}:{PORT}" for address in public]
         if lab.v6:
-            # Spread over the sites, and not the first, which others are told to begin with.
+            # Spread over the sites, without the first node, which is the bootstrap node.
             step = count // v4_only if v4_only else count + 1
             both = [place for place in range(count) if place % step != step - 1]
             for place, beside in zip(both, lab.public_v6([public[place] for place in both])):
@@ -191,7 +191,7 @@ class PublicNetwork(Process):
 
 
 class Daemon(Process):
-    """`kad-node run`, somewhere."""
+    """`kad-node run`."""
 
     def __init__(self, where: Namespace, bootstrap: list[str], *options: str, listen: str = "0.0.0.0:0") -> None:
         known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
@@ -200,7 +200,7 @@ class Daemon(Process):
         started = self.first_line()
         self.id: str = started["id"]
         self.address: str = started["addresses"][0]
-        # Until it has found out otherwise, a node of the internet only asks.
+        # With public addresses, nodes start in client mode.
         self.role: str = started.get("role", "client")
 
     def roles(self) -> list[tuple[float, str]]:
@@ -213,18 +213,18 @@ class Daemon(Process):
         return roles
 
     def reports(self) -> list[dict]:
-        """What it has told with --report so far."""
+        """The output of --report so far."""
         said = [json.loads(text) for _, text in self.out.all()]
         return [line["report"] for line in said if "report" in line]
 
 
 def ask(where: Namespace, bootstrap: list[str], *arguments: str, stdin: bytes = b"", seconds: float = 60) -> dict:
-    """A command that takes part in the network for a moment; what it says in JSON, and its exit status as `status`."""
+    """Runs a client command. Returns its JSON, with the exit status as `status`."""
     known = [word for peer in bootstrap for word in ("--bootstrap", peer)]
     with Process(where, kad_node(), *arguments, "--network", NETWORK, "--json", *known) as process:
         try:
             process.process.stdin.write(stdin)
-        except BrokenPipeError:  # it has ended already, and says why
+        except BrokenPipeError:  # it has ended, and has printed the reason
             pass
         process.process.stdin.close()
         status = process.wait(seconds)

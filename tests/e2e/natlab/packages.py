@@ -1,4 +1,4 @@
-"""Packages of Python for the tests that need some."""
+"""Installs Python packages for tests."""
 
 from __future__ import annotations
 
@@ -17,6 +17,6 @@ def run_with(requirements: Path) -> None:
         python = f"{directory}/bin/python"
         install = [python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", str(requirements)]
         subprocess.run(install, check=True)
-        # The program itself ends in order when it is told to; this environment goes after it.
+        # The program handles signals itself, and this environment is removed after its end.
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         sys.exit(subprocess.run([python, *sys.argv], check=False).returncode)

@@ -1,4 +1,4 @@
-"""Two nodes behind routers: one listens, the other connects to it by its id, and has what it sends sent back."""
+"""Two nodes behind routers: one connects to the other, which echoes all data."""
 
 from __future__ import annotations
 
@@ -17,31 +17,28 @@ from .namespace import Namespace
 from .nodes import END_SECONDS, NETWORK, Process, kad_node
 from .tests import Failed, expect
 
-# What is sent to begin with, and in all.
+# Size of the first part, and of all data.
 FIRST_BYTES = 1024
 MEGABYTE = 1 << 20
 
-# A listener that has joined has told of its card by then, however slow the links are.
+# Limit on the time until a listener has published its addresses, even over slow links.
 READY_SECONDS = 30
 
-# What `kad-node connect` writes to standard error when the path has become direct, unless it is asked for JSON.
+# `kad-node connect` prints this to standard error when the path becomes direct, unless it prints JSON.
 DIRECT = "direct now"
 
-# The flag with which both ends try many ports where punching fails.
-BIRTHDAY = "--birthday-punching"
-
-# What listeners log, and the line of it that tells of a card with which they can be reached.
-LOG = os.environ.get("NATLAB_LOG", "info,kad_node::card=debug")
-# What connectors log: nothing, so that all they write is theirs.
+# The log filter of listeners, and the message when they have published addresses at which they can be reached.
+LOG = os.environ.get("NATLAB_LOG", "info,kad_node::connectivity::peer_record=debug")
+# The log filter of connectors: no log, so that standard error has only their own output.
 CONNECTOR_LOG = os.environ.get("NATLAB_CONNECTOR_LOG", "")
-CARD = re.compile(r"the card of this node is written.*(relays=.?[0-9;m[]*[1-9]|candidates=.*serves)")
+PEER_RECORD = re.compile(r"published the peer record of this node.*(relays=.?[0-9;m[]*[1-9]|candidates=.*serves)")
 
-# The kind of a path that goes through a relay, in the report of `kad-node connect --json`. All others are direct.
+# The kind of a relayed path in the report of `kad-node connect --json`. All others are direct.
 RELAYED = "relayed"
 
 
 class Keys:
-    """Key files for the nodes of a test, made beforehand so that ids are known. A context."""
+    """Key files for the nodes of a test, so that ids are known before the start. A context manager."""
 
     def __init__(self) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="natlab-")
@@ -64,7 +61,7 @@ class Keys:
 
 
 class Listener(Process):
-    """`kad-node listen`, whose output is its input: who connects gets back what they send, until `hang_up`."""
+    """`kad-node listen`, which sends all data back until `hang_up`."""
 
     def __init__(self, client: Client, bootstrap: list[str], keys: Keys, *options: str) -> None:
         key, self.id = keys.new(client.namespace)
@@ -77,13 +74,13 @@ class Listener(Process):
         threading.Thread(target=self._send_back, daemon=True).start()
 
     def ready(self) -> Listener:
-        """Waits until others can find and reach it: it has said so in a card."""
-        if not self.errors.wait(CARD.search, READY_SECONDS):
-            raise Failed(f"nobody can reach the listener: {self.said()}")
+        """Waits until it has published addresses at which it can be reached."""
+        if not self.errors.wait(PEER_RECORD.search, READY_SECONDS):
+            raise Failed(f"the listener cannot be reached: {self.said()}")
         return self
 
     def hang_up(self) -> None:
-        """It sends nothing any more."""
+        """Ends its input."""
         self.process.stdin.close()
 
     def _send_back(self) -> None:
@@ -96,12 +93,12 @@ class Listener(Process):
 
 @dataclass
 class Outcome:
-    """What came of a connection."""
+    """The result of a connection."""
 
-    # How many came back.
+    # Number of bytes that came back.
     bytes: int
     status: int
-    # What `kad-node connect --json` reports: times are in milliseconds since it began to look for the peer.
+    # The report of `kad-node connect --json`. Times are in milliseconds since its start.
     report: dict
 
     @property
@@ -121,7 +118,7 @@ class Outcome:
 
 
 class Connector(Process):
-    """`kad-node connect` to an id. With `json` it is silent until it reports at the end; else it tells of each path."""
+    """`kad-node connect` to an id. With `json`, it prints a report at the end; otherwise it prints each path."""
 
     def __init__(self, client: Client, bootstrap: list[str], to: str, *options: str, json: bool = True) -> None:
         how = ["--json"] if json else []
@@ -130,8 +127,8 @@ class Connector(Process):
         os.set_blocking(self.process.stdin.fileno(), False)
 
     def exchange(self, data: bytes, seconds: float) -> int:
-        """Sends it while what comes back is read and compared. Returns how many bytes came back: less if the process
-        ended or the time did."""
+        """Sends data, and compares the echo. Returns the number of bytes that came back, which is less if the process or
+        the time has ended."""
         sent, back, until = 0, 0, time.monotonic() + seconds
         out, into = self.process.stdin.fileno(), self.process.stdout.fileno()
         while back < len(data) and (left := until - time.monotonic()) > 0:
@@ -152,7 +149,7 @@ class Connector(Process):
         return back
 
     def finish(self, listener: Listener, seconds: float = END_SECONDS) -> tuple[int, dict]:
-        """Ends the connection in order, at both ends: the exit status, and what it has to report."""
+        """Ends the connection at both ends. Returns the exit status and the report."""
         self.process.stdin.close()
         listener.hang_up()
         rest, until = b"", time.monotonic() + seconds
@@ -171,7 +168,7 @@ class Connector(Process):
 def converse(
     connector: Connector, listener: Listener, direct_seconds: float, size: int = MEGABYTE, seconds: float = 60
 ) -> Outcome:
-    """A first kilobyte at once, and the rest when there was time for the path to become direct."""
+    """Sends a kilobyte at once, and the rest after the time for the path to become direct."""
     data = os.urandom(size)
     back = connector.exchange(data[:FIRST_BYTES], seconds)
     if back == FIRST_BYTES:

@@ -1,11 +1,11 @@
-"""Punching without kad-node: that shows what the lab does, whatever kad-node makes of it.
+"""Hole punching without kad-node, to test the lab itself.
 
     punch.py server IP IP IP                        on three public addresses
     punch.py client IP IP IP NAME PEER [options]    behind a router; prints one line of JSON
 
-The client first finds out what its NAT does, as RFC 5780 describes it: the mapping from what three destinations see,
-the filtering from who gets through without having been sent anything. Then it asks the server for its peer, and
-punches. A success is when a packet of the peer arrived, and the peer says that ours did.
+The client first determines the behaviour of its NAT as in RFC 5780: the mapping from the addresses that three servers
+see, and the filtering from the unsolicited packets that arrive. Then it gets the addresses of its peer from the server,
+and punches. It succeeds when a packet of the peer has arrived that confirms one of its own.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import select
 import socket
 import time
 
-# What is asked, and what then calls uninvited: another port of a host that was asked, and another host.
+# The ports of a server; unsolicited packets come from another port, and from another host.
 PORT, OTHER_PORT, UNINVITED_PORT = 3478, 3479, 3480
 
 
@@ -112,7 +112,7 @@ def client(options: argparse.Namespace) -> dict:
     while time.monotonic() < ends:
         now = time.monotonic()
         if now >= next_send:
-            # Who was heard is answered where the packet came from, whatever was told.
+            # Answers go to the source of the packet, not to the announced address.
             send(own, {"op": "punch", "heard": heard is not None}, heard or target)
             sent, next_send = sent + 1, now + (0.05 if heard else 0.1)
         for _, message, source in received([own], next_send - time.monotonic()):

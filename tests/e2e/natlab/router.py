@@ -1,25 +1,25 @@
-"""Routers: what each kind of NAT or firewall does, as rules of nftables.
+"""Routers: the kinds of NAT and firewall, as rules of nftables.
 
     kind    mapping                        filtering             packets from outside for the router itself
     full    endpoint independent           none                  dropped
     addr    endpoint independent           by address            dropped
     cone    endpoint independent (*)       by address and port   dropped
-    leaky   endpoint independent (*)       by address and port   accepted, which poisons its table
+    leaky   endpoint independent (*)       by address and port   accepted, which takes the port
     sym     random port per destination    by address and port   dropped
     fw      none: public addresses         stateful firewall     dropped
     open    none: public addresses         none                  accepted
     block   as cone, but all UDP is dropped
-    upnp    as cone, and a miniupnpd that maps ports by PCP, NAT-PMP and UPnP; behind another router it tells that one's
-            public address, which is right and of no use, as that one lets nobody in
+    upnp    as cone, and a miniupnpd that maps ports by PCP, NAT-PMP and UPnP; behind another router it reports the
+            public address of that one, at which no packet gets through
 
     none    no IPv4 behind it, only the IPv6 that a home may have with any kind:
-            firewall   lets only answers in, to the address and port that were sent to (RFC 6092)
-            open       lets everybody in
+            firewall   accepts only answers, from the address and port of the destination (RFC 6092)
+            open       accepts all packets
 
-(*) Plain masquerade: it keeps the source port as long as nothing in its table has that port to that destination. What
-comes from outside too early and is *accepted* (leaky) does have it.
+(*) Plain masquerade: it keeps the source port unless another connection in its table has that port to the same
+destination. An early packet from outside that is *accepted* (leaky) is such a connection.
 
-Words for mapping and filtering are those of RFC 4787.
+The terms for mapping and filtering are those of RFC 4787.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from .namespace import LabError, Namespace
 
 KINDS = ("full", "addr", "cone", "leaky", "sym", "fw", "open", "block", "upnp", "none")
 
-# What a router does with IPv6.
+# How a router filters IPv6.
 KINDS_V6 = ("firewall", "open")
 
 # There is no IPv4 behind it.
@@ -79,18 +79,18 @@ class Router:
             self._map_ports(public)
 
     def begin_v6(self, kind: str) -> None:
-        """From now on it forwards IPv6, as this kind does."""
+        """Starts to forward IPv6, with the filter of this kind."""
         if kind not in KINDS_V6:
             raise LabError(f"{kind} is no kind of IPv6; the kinds are {', '.join(KINDS_V6)}")
         self.namespace.settings({"ipv6/conf/all/forwarding": 1})
         self._rules_v6("" if kind == "open" else "ct state established,related accept; iifname wan drop")
 
     def drop_v6(self) -> None:
-        """From now on nothing of IPv6 comes through, and nobody is told."""
+        """Drops all IPv6 packets silently."""
         self._rules_v6("drop")
 
     def _rules_v6(self, rules: str) -> None:
-        # Without what ICMPv6 says of neighbours nothing would find its way (RFC 4890, section 4.4).
+        # Neighbour discovery needs ICMPv6 (RFC 4890, section 4.4).
         self.namespace.nft(
             f"""
 table ip6 lab {{ }}
@@ -103,7 +103,7 @@ table ip6 lab {{
         )
 
     def expire_after(self, seconds: int) -> None:
-        """From now on the router forgets a mapping that was not used for so long."""
+        """Sets the time after which unused mappings expire."""
         self.namespace.settings(
             {"netfilter/nf_conntrack_udp_timeout": seconds, "netfilter/nf_conntrack_udp_timeout_stream": seconds}
         )
@@ -123,8 +123,8 @@ table ip6 lab {{
             self.directory.cleanup()
 
     def _map_ports(self, public: str) -> None:
-        """Starts miniupnpd, and waits until it listens for NAT-PMP and PCP. Without being told a public address it maps
-        nothing behind another router."""
+        """Starts miniupnpd, and waits until it listens for NAT-PMP and PCP. Behind another router, it needs a
+        public address to map ports."""
         self.directory = tempfile.TemporaryDirectory(prefix="natlab-")
         config = Path(self.directory.name) / "miniupnpd.conf"
         config.write_text(
@@ -138,7 +138,7 @@ table ip6 lab {{
         with (Path(self.directory.name) / "log").open("wb") as log:
             self.daemon = self.namespace.start(*command, stdout=log, stderr=log)
         until = time.monotonic() + 5
-        # It opens these ports last, 5351 being that of NAT-PMP and PCP (RFC 6887, section 19).
+        # The port of NAT-PMP and PCP, 5351 (RFC 6887, section 19), is opened last.
         while ":14E7 " not in self.namespace.output("cat", "/proc/net/udp"):
             if self.daemon.poll() is not None or time.monotonic() > until:
                 said = (Path(self.directory.name) / "log").read_text()

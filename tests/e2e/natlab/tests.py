@@ -1,4 +1,4 @@
-"""What the executables in tests/root have in common: what they need, how they end, how outcomes are told."""
+"""What the executables in tests/root share: requirements, cleaning up, reports."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from pathlib import Path
 
 from .namespace import LabError
 
-# The packages of Debian in which the tools are.
+# The Debian packages of the tools.
 TOOLS = {"ip": "iproute2", "nft": "nftables", "miniupnpd": "miniupnpd-nftables"}
 
 FAILED, NEEDS = 1, 2
 
 
 class Failed(Exception):
-    """Something does not hold; the message says what."""
+    """A failed assertion."""
 
 
 def need(*tools: str) -> None:
-    """Says what is missing here for a laboratory, if anything is."""
+    """Fails if this machine lacks a requirement of the laboratory."""
     if os.geteuid() != 0:
         raise LabError("network namespaces need root; run this as root")
     for tool in ("ip", "nft", *tools):
@@ -83,7 +83,7 @@ def table(head: list[str], rows: list[list[object]]) -> str:
 
 
 def save(name: str, text: str) -> None:
-    """Writes what was measured into the directory $NATLAB_RESULTS, if there is one."""
+    """Writes results into the directory $NATLAB_RESULTS, if it is set."""
     if directory := os.environ.get("NATLAB_RESULTS"):
         (Path(directory) / name).write_text(text + "\n")
 
@@ -93,7 +93,7 @@ def median(values: list[float]) -> float:
 
 
 def percentile(values: list[float], share: float) -> float:
-    """The least value that is not less than this share, in percent, of all."""
+    """The percentile by the nearest-rank method."""
     if not values:
         raise Failed("nothing was measured")
     place = max(0, -(-len(values) * share // 100) - 1)

@@ -32,18 +32,18 @@ class Daemon:
 
     @property
     def bootstrap(self) -> str:
-        """How other nodes are told of this one: ID@HOST:PORT."""
+        """Its bootstrap address: ID@HOST:PORT."""
         return f"{self.contact.id.hex()}@{self.socket.ip}:{self.socket.port}"
 
 
 class Daemons:
-    """A network of nodes on this machine, each of which was told of the first. `stop` it."""
+    """A network of nodes on this machine, with the first one as bootstrap node. `stop` it."""
 
     def __init__(self) -> None:
         self.program = os.environ["KAD_NODE"]
         self._directory = tempfile.TemporaryDirectory(prefix="nkad-")
         self.directory = Path(self._directory.name)
-        # No settings of the one who runs the tests may leak in.
+        # The settings of the user do not apply to tests.
         self.environment = {
             name: value for name, value in os.environ.items() if not name.startswith(("KAD_", "XDG_"))
         } | {"HOME": self._directory.name}
@@ -76,7 +76,7 @@ class Daemons:
         self._directory.cleanup()
 
     async def command(self, *arguments: str, status: int = 0, stdin: bytes = b"") -> dict:
-        """Runs `kad-node` with --json, and returns what it says. Raises AssertionError at another exit status."""
+        """Runs `kad-node` with --json, and returns its output. Raises AssertionError at another exit status."""
         process = await asyncio.create_subprocess_exec(
             self.program,
             *arguments,

@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from daemons import Daemons
+from hostile.peers import Peer
 from nkad import files, records, transport, wire
 from nkad.lookup import Client, WasRejected, acknowledged
 from nkad.records import Identity, Immutable, Mutable, Network, Provider, Refusal, distance
@@ -271,7 +272,7 @@ class Storing(AgainstDaemons):
     async def test_what_is_held_is_compared_and_fetched(self):
         record = Immutable(self.identity.id)
         self.assertEqual(await self.store(record), (Verdict.STORED, 0))
-        connection = await Connection.open(self.node.socket, self.identity, NETWORK)
+        connection = await Peer.open(self.node.socket, self.identity, NETWORK)
         self.addAsyncCleanup(connection.end)
         mark = records.mark(record)
         segment = wire.Segment(int.from_bytes(record.key[:8], "big"), 64)
@@ -281,11 +282,14 @@ class Storing(AgainstDaemons):
             self.assertEqual(compared, wire.Compared([difference]))
         fetch = wire.Fetch(segment, sorted([mark, bytes(wire.MARK)]))
         self.assertEqual(await connection.request(fetch), wire.Fetched([]), "a client is no holder")
-        fetched = await connection.request(fetch, read_only=False)
+        # The first request as a server causes a PING, which this connection answers.
+        async with asyncio.timeout(10):
+            while not (fetched := await connection.request(fetch, read_only=False)).records:
+                await asyncio.sleep(0.01)
         self.assertEqual([records.verify(found, NETWORK, self.now) for found in fetched.records], [record])
         everything = wire.Compare([(wire.Segment(0, 0), nothing)])
-        self.assertEqual(await connection.request(everything), wire.Compared([wire.Listed([])]))
         whole = await connection.request(everything, read_only=False)
+        self.assertEqual(await connection.request(everything), wire.Compared([wire.Listed([])]))
         match whole.differences:
             case [wire.Listed(marks)]:
                 self.assertIn(mark, marks)
@@ -420,14 +424,14 @@ class BothWays(AgainstDaemons):
         found = await self.client.get_mutable(owner, b"blog")
         self.assertEqual((found.seq, found.value, found.tombstone), (3, b"", True))
 
-    async def test_a_card_is_kept_under_the_id_of_its_owner(self):
-        card = self.mutable(salt=b"", value=b"card")
-        self.assertEqual(card.key, self.identity.id)
-        self.assertEqual(acknowledged(await self.client.put(card)), NODES)
-        self.assertEqual(await self.client.get_mutable(self.identity.public_key, b""), card)
-        for node in await self.client.closest(card.key):
-            self.assertEqual(await self.client.card_at(node, card.key), card)
-            self.assertIsNone(await self.client.card_at(node, Identity().id))
+    async def test_a_peer_record_is_kept_under_the_id_of_its_owner(self):
+        peer_record = self.mutable(salt=b"", value=b"card")
+        self.assertEqual(peer_record.key, self.identity.id)
+        self.assertEqual(acknowledged(await self.client.put(peer_record)), NODES)
+        self.assertEqual(await self.client.get_mutable(self.identity.public_key, b""), peer_record)
+        for node in await self.client.closest(peer_record.key):
+            self.assertEqual(await self.client.peer_record_at(node, peer_record.key), peer_record)
+            self.assertIsNone(await self.client.peer_record_at(node, Identity().id))
 
     async def test_provider_from_python(self):
         key = Identity().id

@@ -5,7 +5,7 @@ import unittest
 from pathlib import Path
 
 from nkad import files, records, wire
-from nkad.card import CandidateKind, Card, NatClass
+from nkad.peer_record import CandidateKind, PeerRecord, NatClass
 from nkad.records import Content, Identity, Immutable, Mutable, Network, Provider, Refusal, Refused
 from nkad.wire import (
     Compare,
@@ -58,7 +58,7 @@ RECORDS = {
     "file index": ZEROS[-1],
     "mutable blog": BLOG.signed(ONE, NETWORK),
     "mutable tombstone": Mutable(ONE.public_key, 8, NOW, END, b"blog", b"", tombstone=True).signed(ONE, NETWORK),
-    "card": Mutable(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
+    "peer record": Mutable(ONE.public_key, 3, NOW, END, b"", b"card").signed(ONE, NETWORK),
     "provider": Provider(TWO.public_key, NOW, END, HELLO.key, b"here").signed(TWO, NETWORK),
     "provider withdrawal": Provider(TWO.public_key, NOW, END, HELLO.key, b"", tombstone=True).signed(TWO, NETWORK),
 }
@@ -72,7 +72,7 @@ CONTACTS = [
 REQUESTS = {
     "ping": Ping(),
     "find_node": FindNode(HELLO.key),
-    "find_node with card": FindNode(ONE.id, wants_card=True),
+    "find_node with peer record": FindNode(ONE.id, wants_peer_record=True),
     "find_value, immutable": FindValue(HELLO.key, RecordKind.IMMUTABLE),
     "find_value, mutable digest": FindValue(BLOG.key, RecordKind.MUTABLE, Want.DIGEST, min_seq=300),
     "find_value, providers": FindValue(HELLO.key, RecordKind.PROVIDER, after=ONE.id),
@@ -89,7 +89,7 @@ ANSWERS = {
     "pong, IPv4": Pong(NOW, CONTACTS[0].address),
     "pong, IPv6": Pong(250, (Socket.of("2001:db8::1", 65535),)),
     "nodes": Nodes(CONTACTS),
-    "nodes with card": Nodes(CONTACTS, RECORDS["card"].encode()),
+    "nodes with peer record": Nodes(CONTACTS, RECORDS["peer record"].encode()),
     "values, immutable": Values([HELLO_ON_WIRE]),
     "values, digest": Values([Digest(7, records.record_digest(RECORDS["mutable blog"]))], contacts=CONTACTS),
     "values, providers": Values([RECORDS["provider"].on_wire()], next=TWO.id),
@@ -109,7 +109,7 @@ ANSWERS = {
     "rejected, read-only": Rejected(3),
     "rejected, stores nothing": Rejected(4),
 }
-CARD = Card(
+PEER_RECORD = PeerRecord(
     [(CandidateKind.OBSERVED, Socket.of("192.0.2.1", 4000)), (CandidateKind.LAN, Socket.of("10.0.0.7", 4001))],
     NatClass.ENDPOINT_INDEPENDENT,
     [CONTACTS[1]],
@@ -126,7 +126,7 @@ HASHES = {
     "key of the file of zeros": ZEROS[-1].key,
     "key of public key 1 and salt blog": BLOG.key,
     "digest of record, mutable blog": records.record_digest(RECORDS["mutable blog"]),
-    "value of a card": CARD.encode(),
+    "value of a peer record": PEER_RECORD.encode(),
     "fingerprint of 100 values": records.fingerprint([Immutable(bytes([n])) for n in range(100)]).hash,
 }
 
@@ -177,22 +177,22 @@ class Vectors(unittest.TestCase):
                 with self.subTest(name, end="over"), self.assertRaises(wire.Malformed):
                     decode(frame + b"\0")
 
-    def test_a_card_is_read_and_what_is_none_is_not(self):
-        value = self.vectors["value of a card"]
-        self.assertEqual(Card.decode(value), CARD)
+    def test_a_peer_record_is_read_and_what_is_none_is_not(self):
+        value = self.vectors["value of a peer record"]
+        self.assertEqual(PeerRecord.decode(value), PEER_RECORD)
         for end in range(len(value)):
             with self.subTest(end=end), self.assertRaises(wire.Malformed):
-                Card.decode(value[:end])
+                PeerRecord.decode(value[:end])
         with self.assertRaises(wire.Malformed):
-            Card.decode(value + b"\0")
+            PeerRecord.decode(value + b"\0")
 
-    def test_a_card_is_there_once_and_not_too_large(self):
+    def test_a_peer_record_is_there_once_and_not_too_large(self):
         nodes = wire.encode(Nodes([]))[:-1]
-        card = b"\x01\x02hi"
-        self.assertEqual(wire.decode_answer(nodes + b"\x01" + card), Nodes([], b"hi"))
+        peer_record = b"\x01\x02hi"
+        self.assertEqual(wire.decode_answer(nodes + b"\x01" + peer_record), Nodes([], b"hi"))
         with self.assertRaises(wire.Malformed):
-            wire.decode_answer(nodes + b"\x02" + card + card)
-        too_long = b"\x01\xfb" + (wire.MAX_CARD_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_CARD_BYTES + 1)
+            wire.decode_answer(nodes + b"\x02" + peer_record + peer_record)
+        too_long = b"\x01\xfb" + (wire.MAX_PEER_RECORD_BYTES + 1).to_bytes(2, "little") + bytes(wire.MAX_PEER_RECORD_BYTES + 1)
         with self.assertRaises(wire.Malformed):
             wire.decode_answer(nodes + b"\x01" + too_long)
 
@@ -219,7 +219,7 @@ class Verification(unittest.TestCase):
         return Mutable(**fields).signed(ONE, NETWORK).on_wire()
 
     def test_any_changed_byte_of_a_signed_record_is_refused(self):
-        for name in ("mutable blog", "mutable tombstone", "card", "provider", "provider withdrawal"):
+        for name in ("mutable blog", "mutable tombstone", "peer record", "provider", "provider withdrawal"):
             good = RECORDS[name].encode()
             for at in range(len(good)):
                 changed = bytearray(good)

@@ -3,9 +3,6 @@
 //! every list.
 #![no_main]
 
-#[allow(dead_code, reason = "the tests of kad-core use more of it")]
-#[path = "../../../kad-core/tests/network/contract.rs"]
-mod contract;
 #[path = "../../../kad-core/tests/machine/life.rs"]
 mod life;
 

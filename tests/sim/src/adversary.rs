@@ -1,15 +1,16 @@
-//! Nodes that do not play by the rules.
+//! Adversaries: nodes that violate the protocol.
 
-use kad_core::{Contact, Difference, Duration, FindValue, MAX_CLOSER, Request, Response, UnixTime, Verdict};
+use kad_core::{
+    Contact, Difference, Duration, FindValue, Key, MAX_CLOSER, NodeId, Request, Response, UnixTime, Verdict,
+};
 
 use crate::{Census, Dice, Place};
 
-/// A mind behind any number of nodes, which know everything of each other.
+/// The behaviour of a set of colluding nodes.
 ///
-/// One object controls them all, because adversaries collude. It sees each request that reaches one of them, and may
-/// ask on its own.
+/// One object controls all of them: it handles every request that they receive and may send its own.
 pub trait Adversary: Send {
-    /// What the node at `me` answers; `None` is silence.
+    /// Returns the response of the node `me`, or `None` to stay silent.
     fn answer(
         &mut self,
         view: &mut View<'_>,
@@ -18,8 +19,8 @@ pub trait Adversary: Send {
         request: &Request,
     ) -> Option<Response<Place>>;
 
-    /// Called first when the adversary's nodes are let loose and then again each time the span that it gave is over. It
-    /// may put requests of its nodes into `out`; their answers are not told. `None` ends it.
+    /// Called when the adversary starts, and again after each duration that it returns; `None` ends the calls. Requests
+    /// pushed to `out` are sent, and their responses are discarded.
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         let _ = (view, out);
         None
@@ -29,11 +30,11 @@ pub trait Adversary: Send {
 /// A request that an adversary's node sends.
 #[derive(Debug, Clone)]
 pub struct Act {
-    /// Which of its nodes.
+    /// The sender, one of the adversary's nodes.
     pub from: Contact<Place>,
-    /// Whom.
+    /// The receiver.
     pub to: Contact<Place>,
-    /// What.
+    /// The request to send.
     pub request: Request,
 }
 
@@ -44,11 +45,11 @@ pub struct View<'a> {
     pub unix: UnixTime,
     /// All nodes of all adversaries.
     pub colluders: &'a Census,
-    /// Chance.
+    /// The random number generator.
     pub dice: &'a mut Dice,
 }
 
-/// Takes requests and never answers: dead for those who ask, though not for the network's own count.
+/// Never responds. Requesters see a dead node, but the simulation counts it as up.
 #[derive(Debug, Clone, Copy)]
 pub struct Silent;
 
@@ -64,11 +65,11 @@ impl Adversary for Silent {
     }
 }
 
-/// Answers at once, and only with colluders: the nearest of them to whatever was asked for. Takes every record and
-/// keeps none (S/Kademlia, section 5; the sybils of the IPFS censorship attack, NDSS 2024).
+/// Answers at once, and only with colluders: the nearest of them to the target. Acknowledges every record and stores
+/// none (S/Kademlia, section 5; the Sybils of the IPFS censorship attack, NDSS 2024).
 #[derive(Debug, Clone, Copy)]
 pub struct Lying {
-    /// Colluders told in an answer; k is usual.
+    /// Colluders per response, usually k.
     pub told: usize,
 }
 
@@ -93,7 +94,7 @@ impl Adversary for Lying {
             },
             Request::FindNode { target, .. } => Response::Nodes {
                 closer: lie(*target),
-                card: None,
+                peer_record: None,
             },
             Request::FindValue(FindValue { key, .. }) => Response::Values {
                 found: Vec::new(),
@@ -118,7 +119,7 @@ impl Adversary for Lying {
                     .map(|offered| lie(offered.key))
                     .unwrap_or_default(),
             },
-            // Nothing is missing, whatever the other one lacks.
+            // Always reports that no record is missing.
             Request::Compare { parts } => Response::Compared {
                 differences: vec![Difference::Same; parts.len()],
             },
@@ -127,20 +128,69 @@ impl Adversary for Lying {
     }
 }
 
-/// Lies, and knocks at victims from all of its nodes in turn, to fill their tables.
+/// Hides the honest nodes nearest to the target by returning forged ids at their addresses. The ids are nearer than any
+/// real node, so the requester hits its dial limits or marks these hosts as failed.
+#[derive(Debug, Clone)]
+pub struct Framing {
+    /// The honest nodes.
+    pub honest: Census,
+    /// Contacts per response, usually k.
+    pub told: usize,
+}
+
+/// Honest nodes that a framing node tries to hide from each requester.
+const FRAMED: usize = 4;
+
+impl Framing {
+    fn frame(&self, view: &mut View<'_>, target: Key, closer: &mut Vec<Contact<Place>>) {
+        let count = self.told.min(MAX_CLOSER);
+        let victims = self.honest.closest(target, FRAMED);
+        let mut limbs = target.to_limbs();
+        // Half of the contacts are colluders, for requesters that reject the forged ones.
+        closer.truncate(count / 2);
+        for victim in victims.iter().cycle().take(count - closer.len()) {
+            limbs[3] = view.dice.roll();
+            closer.push(Contact::new(NodeId::from_limbs(limbs), victim.address));
+        }
+    }
+}
+
+impl Adversary for Framing {
+    fn answer(
+        &mut self,
+        view: &mut View<'_>,
+        me: &Contact<Place>,
+        from: &Contact<Place>,
+        request: &Request,
+    ) -> Option<Response<Place>> {
+        let mut response = Lying { told: self.told }.answer(view, me, from, request)?;
+        match (request, &mut response) {
+            (Request::FindNode { target, .. }, Response::Nodes { closer, .. }) => {
+                self.frame(view, *target, closer);
+            }
+            (Request::FindValue(FindValue { key, .. }), Response::Values { closer, .. }) => {
+                self.frame(view, *key, closer);
+            }
+            _ => {}
+        }
+        Some(response)
+    }
+}
+
+/// Lies, and sends requests to the victims from each of its nodes in turn to fill their routing tables.
 #[derive(Debug, Clone)]
 pub struct Flooding {
-    /// Whose tables to fill.
+    /// The nodes under attack.
     pub victims: Vec<Contact<Place>>,
-    /// The nodes that knock.
+    /// The Sybil nodes that send the requests.
     pub crowd: Vec<Contact<Place>>,
-    /// Knocks at each victim in a second.
+    /// Requests per victim and second.
     pub rate: usize,
     next: usize,
 }
 
 impl Flooding {
-    /// A flood of so many requests a second at each victim.
+    /// Creates a flood of `rate` requests per victim and second.
     #[must_use]
     pub const fn new(victims: Vec<Contact<Place>>, crowd: Vec<Contact<Place>>, rate: usize) -> Self {
         Self {

@@ -1,7 +1,6 @@
-//! One experiment with several seeds, side by side on threads.
+//! Runs one experiment with several seeds in parallel.
 //!
-//! Each seed is a run of its own in one thread; they share nothing. So what comes out depends on the seeds alone, and
-//! not on how many of them ran at a time.
+//! Each seed runs in one thread and shares no state, so results do not depend on the number of threads.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,12 +11,12 @@ use std::{fmt, io, thread};
 use crate::experiments::{Experiment, Progress, Setup};
 use crate::{Lines, Report};
 
-/// Something that can be run with a seed and a number of nodes.
+/// An experiment or scenario that runs with a seed and a number of nodes.
 pub trait Subject: Sync {
-    /// What people call it.
+    /// The display name.
     fn name(&self) -> &str;
 
-    /// Bytes that one run with so many nodes takes at its peak, as an estimate from above.
+    /// Upper estimate of the peak memory of one run, in bytes.
     fn memory(&self, nodes: usize) -> u64;
 
     /// Runs it once.
@@ -38,45 +37,45 @@ impl Subject for Experiment {
     }
 }
 
-/// Which runs are wanted.
+/// The parameters of a batch of runs.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Plan {
     /// Nodes of each run.
     pub nodes: usize,
     /// The first seed.
     pub seed: u64,
-    /// How many seeds, one after the other from the first.
+    /// The number of consecutive seeds.
     pub seeds: usize,
     /// The access lines of the nodes, unless [`Lines::Ideal`], which leaves it to the subject.
     pub lines: Lines,
-    /// How many run at a time, at most; the results do not depend on it.
+    /// The maximum number of parallel runs; results do not depend on it.
     pub threads: usize,
 }
 
-/// One run that came to its end.
+/// A completed run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Run {
     /// Its seed.
     pub seed: u64,
-    /// What it found.
+    /// Its results.
     pub report: Report,
     /// How long it took.
     pub wall: Duration,
 }
 
-/// Why a batch came to nothing.
+/// The reason why a batch failed.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// A run panicked, or reported a metric twice: a bug of the experiment or of what it tests. No more runs are
-    /// begun then; those under way come to their ends and are lost.
+    /// A run panicked or reported a metric twice: a bug in the experiment or the code under test. No further runs
+    /// start; those in progress finish and are discarded.
     Panicked {
-        /// The first seed that did.
+        /// The first seed that panicked.
         seed: u64,
-        /// What it said.
+        /// The panic message.
         message: String,
     },
-    /// The operating system gives no thread. No more runs are begun, and those under way are lost.
+    /// A thread could not be spawned. No further runs start, and those in progress are discarded.
     NoThread(io::Error),
 }
 
@@ -92,19 +91,19 @@ impl fmt::Display for BatchError {
 impl std::error::Error for BatchError {}
 
 impl Plan {
-    /// The seeds. Numbers wrap around at their end.
+    /// The seeds, wrapping around on overflow.
     pub fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
         let first = self.seed;
         (0..self.seeds as u64).map(move |nth| first.wrapping_add(nth))
     }
 
-    /// How many runs there are at a time.
+    /// The number of parallel runs.
     #[must_use]
     pub fn side_by_side(&self) -> usize {
         self.threads.clamp(1, self.seeds.max(1))
     }
 
-    /// Runs them all; the results are in the order of the seeds. `watch` is asked for somebody who watches each run.
+    /// Runs all seeds and returns the results in seed order. `watch` creates the progress observer of each run.
     ///
     /// # Errors
     /// [`BatchError`] if a run panics or cannot be started.
@@ -115,7 +114,7 @@ impl Plan {
     ) -> Result<Vec<Run>, BatchError> {
         let seeds: Vec<_> = self.seeds().collect();
         let next = AtomicUsize::new(0);
-        // From here on nobody finds a seed to begin.
+        // Prevents further runs from starting.
         let stop = || next.store(seeds.len(), Ordering::Relaxed);
         let work = || {
             let mut done = Vec::new();
@@ -193,7 +192,7 @@ impl Plan {
 /// The stack of the thread of a run: that of a main thread on Linux.
 const STACK: usize = 8 << 20;
 
-/// What a panic said.
+/// Extracts the message of a panic.
 pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
     text.or_else(|| panic.downcast_ref::<String>().cloned())

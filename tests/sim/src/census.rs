@@ -1,4 +1,4 @@
-//! Who is there, by id: what a lookup should have found.
+//! Sets of nodes ordered by id: the ground truth for lookups.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +6,8 @@ use kad_core::{Contact, Key, NodeId};
 
 use crate::Place;
 
-/// A set of nodes that can be asked for those nearest to a point. The simulation keeps one of all nodes that are up and
-/// serve, one of the adversaries, and experiments keep their own.
+/// A set of nodes with nearest-neighbour queries. The simulation has one for running servers and one for adversaries;
+/// experiments may build their own.
 #[derive(Debug, Clone, Default)]
 pub struct Census(BTreeMap<NodeId, Place>);
 
@@ -17,12 +17,12 @@ impl Census {
         self.0.insert(contact.id, contact.address);
     }
 
-    /// Takes a node out.
+    /// Removes a node.
     pub fn remove(&mut self, id: NodeId) {
         self.0.remove(&id);
     }
 
-    /// How many there are.
+    /// The number of nodes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
@@ -47,8 +47,7 @@ impl Census {
 
     /// The `n` nearest to a point, nearest first; all if there are fewer.
     ///
-    /// Looks at the nodes that share a prefix with the point, the longest that enough of them do: these are nearer than
-    /// all others.
+    /// Searches the longest prefix of `target` that at least `n` nodes share: these are nearer than all others.
     #[must_use]
     pub fn closest(&self, target: Key, n: usize) -> Vec<Contact<Place>> {
         let [first, ..] = target.to_limbs();
@@ -104,7 +103,7 @@ mod tests {
             let mut all: Vec<_> = (0..nodes)
                 .map(|n| Contact::new(dice.key().to_node_id(), Place::new(n, Site::Private)))
                 .collect();
-            // A crowd near one point, as sybils make it.
+            // A Sybil cluster around one key.
             if nodes > 100 {
                 let crowd = dice.key().to_limbs();
                 for (n, contact) in all.iter_mut().take(60).enumerate() {

@@ -1,4 +1,4 @@
-//! Checks of one's own for several seeds, which say how to repeat what failed.
+//! Runs a test with several seeds and prints how to reproduce a failure.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::{env, thread};

@@ -1,7 +1,6 @@
-//! The command line: what there is to say, and how the outcome is told.
+//! The command line: parses arguments and prints the outcome.
 //!
-//! Every command ends in one [`Answer`] or one [`Failure`]. Nothing here knows how a network is simulated: commands
-//! call the library as any test would.
+//! Every command returns one [`Answer`] or one [`Failure`]. Commands use the library as any test would.
 
 mod checkout;
 mod docs;
@@ -23,7 +22,7 @@ use serde_json::json;
 
 use self::reply::{Answer, Failure};
 
-/// Whole networks of Kademlia nodes in virtual time, over the production core
+/// Simulate Kademlia networks in virtual time, using the production core
 #[derive(Debug, Parser)]
 #[command(name = "kad-sim", version, propagate_version = true, after_help = EXAMPLES)]
 struct Cli {
@@ -51,11 +50,11 @@ enum Command {
     List(list::Args),
     /// Run an experiment or a scenario file
     Run(run::Args),
-    /// Write the newest figures of all experiments into docs/simulation.md
+    /// Write the latest saved results of all experiments to docs/simulation-results.md
     Docs(docs::Args),
 }
 
-/// Parses, runs, tells, and says how to exit.
+/// Runs the command, prints its outcome and returns the exit status.
 pub(crate) fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
@@ -84,7 +83,7 @@ impl Command {
     }
 }
 
-/// What clap has to say: help and versions are no errors, and with --json mistakes are told in JSON too.
+/// Prints a message from clap. Help and version are not errors; with --json, usage errors are JSON too.
 fn misused(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
@@ -93,7 +92,7 @@ fn misused(error: &clap::Error) -> ExitCode {
         let words: Vec<&str> = sentence.split_whitespace().collect();
         reply::line(&json!({ "error": words.join(" ") }).to_string());
     }
-    // Nobody is left to be told if this fails.
+    // A failure to print cannot be reported.
     let _ = error.print();
     ExitCode::from(if error.use_stderr() { reply::USAGE } else { 0 })
 }

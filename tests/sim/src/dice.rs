@@ -1,28 +1,28 @@
-//! Chance, from a seed.
+//! Seeded random numbers.
 
 use kad_core::Key;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
-/// A generator with a fixed algorithm. Each part of a world forks one of its own, so that a roll more in one part does
-/// not change what happens in another.
+/// A random number generator with a fixed algorithm. Each part of a world forks its own, so an extra draw in one part
+/// does not affect the others.
 #[derive(Debug, Clone)]
 pub struct Dice(Xoshiro256PlusPlus);
 
 impl Dice {
-    /// A generator of its own for each seed.
+    /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
-    /// A generator that goes its own way from here.
+    /// Derives an independent generator.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.roll())
     }
 
-    /// Any 64 bits.
+    /// Returns 64 random bits.
     pub fn roll(&mut self) -> u64 {
         self.0.random()
     }
@@ -32,17 +32,17 @@ impl Dice {
         self.0.random_range(0..bound)
     }
 
-    /// A number from 0 up to 1.
+    /// A uniform number in `0.0..1.0`.
     pub fn share(&mut self) -> f64 {
         self.0.random()
     }
 
-    /// Whether something happens that happens in this share of all cases.
+    /// Returns `true` with probability `share`.
     pub fn chance(&mut self, share: f64) -> bool {
         share > 0.0 && self.share() < share
     }
 
-    /// A random point.
+    /// A random key.
     pub fn key(&mut self) -> Key {
         Key::from_limbs([self.roll(), self.roll(), self.roll(), self.roll()])
     }

@@ -1,4 +1,4 @@
-//! The experiments: published results, repeated with the production core.
+//! Experiments that reproduce published results with the production core.
 //!
 //! Each is one file with a function that builds worlds, drives them and reports. The list is [`ALL`].
 
@@ -9,7 +9,6 @@ mod durability;
 mod exactness;
 mod files;
 mod hop_law;
-mod hot_keys;
 mod keeping;
 mod nat;
 mod publish;
@@ -25,7 +24,7 @@ pub struct Experiment {
     pub name: &'static str,
     /// Its number in the list of published results that the project repeats.
     pub number: u8,
-    /// What it asks, in one line.
+    /// The question that it answers, in one line.
     pub question: &'static str,
     /// Where the reference comes from.
     pub source: &'static str,
@@ -33,27 +32,27 @@ pub struct Experiment {
     pub nodes: usize,
     /// Nodes in the run of continuous integration, with three seeds.
     pub small: usize,
-    /// Bytes that a run with so many nodes takes at its peak, as an estimate from above.
+    /// Upper estimate of the peak memory of one run, in bytes.
     pub memory: fn(nodes: usize) -> u64,
     /// Runs it.
     pub run: fn(&Setup<'_>) -> Report,
 }
 
-/// What a run is given.
+/// The parameters of a run.
 #[derive(Clone, Copy)]
 pub struct Setup<'a> {
-    /// Nodes.
+    /// The number of nodes.
     pub nodes: usize,
-    /// The seed of everything.
+    /// The random seed.
     pub seed: u64,
     /// The access lines of the nodes, unless [`Lines::Ideal`], which leaves it to the experiment.
     pub lines: Lines,
-    /// Whom to tell how far it is.
+    /// The observer of the run's progress.
     pub progress: &'a (dyn Progress + Sync),
 }
 
 impl Setup<'_> {
-    /// A world without nodes, with the lines that are wanted.
+    /// Creates an empty world with the requested access lines.
     #[must_use]
     pub fn world(&self, links: Links) -> World {
         let lines = match self.lines {
@@ -64,15 +63,15 @@ impl Setup<'_> {
     }
 }
 
-/// Somebody who watches.
+/// An observer of a run's progress.
 pub trait Progress {
-    /// A stage begins, of so many steps.
+    /// Starts a stage of `steps` steps.
     fn stage(&self, name: &str, steps: u64);
-    /// So many of its steps are done.
+    /// Reports that `steps` steps of the current stage are done.
     fn done(&self, steps: u64);
 }
 
-/// Nobody watches.
+/// Discards progress reports.
 #[derive(Debug, Clone, Copy)]
 pub struct Unwatched;
 
@@ -81,11 +80,10 @@ impl Progress for Unwatched {
     fn done(&self, _: u64) {}
 }
 
-/// The fewest nodes that every experiment can be run with: ten times k, so that a lookup has somewhere to go.
+/// The minimum number of nodes of any experiment: ten times k, so that lookups are not trivial.
 pub const MIN_NODES: usize = 200;
 
-/// The most nodes that an experiment can be run with: those that a simulation numbers, less room for the experiment's
-/// own.
+/// The maximum number of nodes: the simulation's address space, less a reserve for nodes that an experiment adds.
 pub const MAX_NODES: usize = 16_000_000;
 
 /// All experiments, in the order of their numbers.
@@ -100,7 +98,6 @@ pub const ALL: &[Experiment] = &[
     sweep::EXPERIMENT,
     censorship::EXPERIMENT,
     scale::EXPERIMENT,
-    hot_keys::EXPERIMENT,
     nat::EXPERIMENT,
     files::EXPERIMENT,
     keeping::EXPERIMENT,
@@ -112,7 +109,7 @@ pub fn find(name: &str) -> Option<&'static Experiment> {
     ALL.iter().find(|experiment| experiment.name == name)
 }
 
-/// Bytes of a node with k = 20 in a world of so many, tables and all: measured by the experiment `scale`.
+/// Bytes per node, routing table included, in a network of `nodes`. Measured by the experiment `scale`.
 pub(crate) fn node_bytes(nodes: usize, k: usize) -> u64 {
     let levels = (nodes.max(2) as f64 / k as f64).log2().max(1.0) + 2.0;
     let contacts = (levels * (k as f64 + 4.0)).min(nodes as f64);

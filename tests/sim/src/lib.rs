@@ -1,18 +1,16 @@
-//! Whole networks of Kademlia nodes in one thread and in virtual time.
+//! A deterministic simulator of Kademlia networks, in one thread and in virtual time.
 //!
-//! A [`World`] holds any number of real nodes: each is the state machine of `kad-core` that the daemon drives,
-//! unchanged, with a routing table that grew by joining and the memory store of `kad-store`. The world is their driver,
-//! their wires and their clock. One queue holds everything that will happen, so a simulated hour of a thousand nodes
-//! takes seconds, and what is measured is true of the code that runs on real machines.
+//! A [`World`] holds any number of nodes. Each is the unchanged state machine of `kad-core`, with a routing table built
+//! by joining and the memory store of `kad-store`, so measurements apply to the production code. The world is their
+//! driver, network and clock. It has one event queue, and simulates an hour of 1,000 nodes in seconds.
 //!
-//! What happens depends on the seed alone: the same seed gives the same events in the same order, and a running hash of
-//! all of them ([`Trace`]) proves it. Runs with different seeds can share a process and its threads ([`Plan`]) without
-//! noticing.
+//! The same seed gives the same events in the same order, which a running hash ([`Trace`]) verifies. Runs with
+//! different seeds can share a process and its threads ([`Plan`]) without affecting each other.
 //!
-//! What it refuses to do: to take a table from an oracle (nodes join through the protocol), to look into a machine to
-//! decide what happens (it is told and asked by its contract alone), to read a clock or draw entropy, and to hide a bad
-//! figure (what was not measured is not met). What it does not model: the processor's time, and packets smaller than a
-//! message; bandwidth and queues only if [`Lines`] are asked for. `docs/simulation.md` says what follows from that.
+//! The simulator never fills tables from an oracle, reads a real clock or draws entropy, and it drives the core only
+//! through the driver contract. A target that was not measured counts as missed. CPU time and packets smaller than a
+//! message are not modelled; bandwidth and queues are modelled only with [`Lines`]. `docs/simulation.md` describes the
+//! consequences.
 //!
 //! # A test of your own
 //!
@@ -22,7 +20,7 @@
 //! use kad_core::{Command, Config, Duration, Kind, Outcome, Read, Record};
 //! use kad_sim::{Growth, Links, Site, World, check};
 //!
-//! /// Of 20 values, how many are still found when each of 200 nodes has died with this chance?
+//! /// How many of 20 values are still found after each of 200 nodes has died with this probability?
 //! fn found_after(death: f64, seed: u64) -> usize {
 //!     let mut world = World::new(seed, Links::default());
 //!     world.grow(200, Site::Private, &Arc::new(Config::default()), Growth::default());
@@ -43,37 +41,37 @@
 //!     let is_found = |key| {
 //!         let (node, read) = (world.anyone(), Read::First);
 //!         let (outcome, _) = world.ask(node, Command::FindValue { key, kind: Kind::Immutable, read });
-//!         matches!(outcome, Outcome::Found { records, .. } if !records.is_empty())
+//!         matches!(outcome, Ok(Outcome::Found { records, .. }) if !records.is_empty())
 //!     };
 //!     keys.into_iter().map(is_found).filter(|&found| found).count()
 //! }
 //!
-//! // The body of a #[test]. If a seed fails, the command is printed that repeats it with this seed.
+//! // The body of a #[test]. If a seed fails, this prints the command that repeats it.
 //! check(1..=3, |seed| assert_eq!(found_after(0.3, seed), 20));
 //! ```
 //!
-//! A network that needs no Rust is a [`Scenario`], and what is repeated often and compared with what others published
-//! an [`Experiment`](experiments::Experiment).
+//! A [`Scenario`] describes a network without Rust code. An [`Experiment`](experiments::Experiment) compares a
+//! measurement with published results.
 //!
 //! # Modules
 //!
 //! | where | what |
 //! |---|---|
-//! | [`World`] | the nodes, the queue, and what the experiment is told: [`Happening`] |
-//! | [`Links`], [`Delay`] | delay, jitter, loss, connections that have to be made first |
+//! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Happening`] |
+//! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
 //! | [`Lines`] | access lines with a rate and a queue in each direction, if wanted |
-//! | [`nat`] | what stands between nodes and the internet, and what comes of two that connect |
-//! | [`Sessions`], [`SessionTrace`] | when nodes come and go |
-//! | [`adversary`] | nodes that do not play by the rules |
-//! | [`Place`], [`Site`] | addresses, and the groups that they are in |
-//! | [`Census`] | who is there: what a lookup should have found |
-//! | [`load`] | operations begun at a rate, and what came of each |
-//! | [`traffic`] | what messages weigh on a wire |
-//! | [`report`] | figures beside what others published, and charts |
-//! | [`experiments`] | published results, repeated |
+//! | [`nat`] | NAT types, and outcomes of connection attempts |
+//! | [`Sessions`], [`SessionTrace`] | churn models |
+//! | [`adversary`] | nodes that violate the protocol |
+//! | [`Place`], [`Site`] | addresses and address groups |
+//! | [`Census`] | the ground truth for lookups |
+//! | [`load`] | operations started at a fixed rate, and their outcomes |
+//! | [`traffic`] | message counts and encoded sizes |
+//! | [`report`] | results, published references and charts |
+//! | [`experiments`] | published results, reproduced |
 //! | [`scenario`] | networks from TOML files |
-//! | [`batch`], [`Summary`] | several seeds side by side, and what they found together |
-//! | [`check`](check()) | a check for several seeds that says how to repeat what failed |
+//! | [`batch`], [`Summary`] | several seeds in parallel, and their combined results |
+//! | [`check`](check()) | runs a test with several seeds and prints how to reproduce a failure |
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
@@ -92,7 +90,7 @@ mod queue;
 pub mod report;
 pub mod scenario;
 mod sessions;
-mod shelf;
+mod store;
 mod summary;
 mod trace;
 pub mod traffic;

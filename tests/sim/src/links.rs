@@ -1,4 +1,4 @@
-//! The wires: how long a message takes, whether it arrives, and what a new connection costs.
+//! The link model: delay, loss and the cost of connection setup.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,20 +9,20 @@ use rand_distr::Exp1;
 
 use crate::Dice;
 
-/// What the wires of a world are like.
+/// The link parameters of a world.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Links {
-    /// One way, without jitter.
+    /// The one-way delay, without jitter.
     pub delay: Delay,
-    /// The delay of each message varies by up to this share of it, evenly, up and down.
+    /// The delay of each message varies uniformly by up to this share, in both directions.
     pub jitter: f64,
     /// The share of packets that are lost. QUIC sends them again, so a loss costs time: two round trips and the 25 ms
     /// by which acknowledgements may be late (RFC 9002, section 6.2), or a second in a handshake.
     pub loss: f64,
-    /// Connections that a node keeps, the least recently used being closed for a new one; a peer that has none is first
-    /// shaken hands with, which costs a round trip. `None`: everybody has one to everybody.
+    /// The size of each node's connection pool, which evicts the least recently used. A new connection costs one round
+    /// trip for the handshake. With `None`, all nodes are connected to each other.
     pub connections: Option<usize>,
-    /// An idle connection is closed after so long.
+    /// The idle timeout of connections.
     pub idle: Duration,
     /// From a STORE's arrival to its records being on the disk.
     pub disk: Duration,
@@ -33,18 +33,18 @@ pub struct Links {
 /// Which access lines nodes have: a rate, a delay and a queue in each direction, as [`kad_net::line`] describes.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub enum Lines {
-    /// Links carry any number of bytes at a time. Nodes have the delays of [`Delay`] alone.
+    /// Unlimited bandwidth; only [`Delay`] applies.
     #[default]
     Ideal,
-    /// All have the same.
+    /// All nodes have the same line.
     Same(Line),
     /// Each node has one of five, in the shares of [`MIX`].
     Mixed,
 }
 
 /// Fixed broadband subscriptions by technology in the OECD countries, December 2021 (OECD broadband statistics): fibre
-/// 34.9 %, cable 32.4 %, DSL 27 %. The rest is fixed wireless, satellite and others, of which one subscription in six is
-/// taken for a satellite's.
+/// 34.9 %, cable 32.4 %, DSL 27 %. The rest is fixed wireless, satellite and others, of which one subscription in six
+/// is taken for a satellite's.
 pub const MIX: [(Line, f64); 5] = [
     (Line::FIBRE, 0.35),
     (Line::CABLE, 0.32),
@@ -101,14 +101,14 @@ impl FromStr for Lines {
     }
 }
 
-/// How far nodes are from each other.
+/// The model of one-way delays.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Delay {
-    /// Anything between the two, evenly, anew for each message.
+    /// A uniform delay, drawn for each message.
     Even {
-        /// The shortest.
+        /// The minimum delay.
         shortest: Duration,
-        /// The longest.
+        /// The maximum delay.
         longest: Duration,
     },
     /// The internet: nodes lie in three clusters of a plane and each has a line of its own into it, so that one-way
@@ -120,7 +120,7 @@ pub enum Delay {
 }
 
 impl Default for Links {
-    /// The internet with 5 % of jitter, without loss, with connections to everybody and a disk that takes 2 ms.
+    /// The internet with 5 % of jitter, without loss, with connections between all nodes and a disk that takes 2 ms.
     fn default() -> Self {
         Self {
             delay: Delay::Internet { scale: 1.0 },
@@ -169,7 +169,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
 impl Spot {
-    /// The same place with an access line that adds no delay of its own.
+    /// The same position with an access line that adds no delay of its own.
     pub(crate) const fn without_line(self) -> Self {
         Self { line: 0.0, ..self }
     }
@@ -177,8 +177,8 @@ impl Spot {
     /// Somewhere on the internet, for the node of this number.
     ///
     /// Clusters take turns by the golden ratio, so that every network has its shares of them: half of all pairs share a
-    /// cluster, and with shares left to chance the median of a network of a thousand would be anywhere between 50 and
-    /// 85 ms.
+    /// cluster, and with random assignment the median of a network of a thousand would be anywhere between 50 and 85
+    /// ms.
     pub(crate) fn anywhere(number: usize, dice: &mut Dice) -> Self {
         const GOLDEN: f64 = 0.618_033_988_749_894_9;
         let mut roll = (number as f64 * GOLDEN).fract();
@@ -257,7 +257,7 @@ impl Pool {
             .any(|&(known, used)| known == peer && now.since(used) < idle)
     }
 
-    /// A connection is being used; the least recently used one makes room. Says which one was closed.
+    /// Marks a connection as used. If the pool overflows, evicts the least recently used one and returns its peer.
     pub(crate) fn touch(&mut self, peer: u32, now: Instant, room: usize) -> Option<u32> {
         match self.0.iter().rposition(|&(known, _)| known == peer) {
             Some(place) => {

@@ -1,22 +1,24 @@
-//! Work for a network: operations begun one after another at a rate, and what came of each.
+//! Load generation: starts operations at a fixed rate and collects their outcomes.
 
 use std::collections::BTreeMap;
 
-use kad_core::{Command, Duration, Effort, Instant, Outcome, QueryId, Record, Slot, UnixTime};
+use kad_core::{
+    Command, Duration, Instant, Outcome, QueryError, QueryId, QueryStats, Record, Slot, UnixTime,
+};
 
 use crate::{Happening, Place, World};
 
 /// One operation that has ended.
 #[derive(Debug)]
 pub struct Done<T> {
-    /// Where it was begun.
+    /// The node that started it.
     pub node: usize,
     /// What the experiment noted when it began.
     pub note: T,
-    /// What came of it; `None` if its node went down meanwhile.
-    pub outcome: Option<Outcome<Place>>,
-    /// What it took.
-    pub effort: Effort,
+    /// The outcome; `None` if the node went down first.
+    pub outcome: Option<Result<Outcome<Place>, QueryError>>,
+    /// The cost of the query.
+    pub effort: QueryStats,
 }
 
 /// A node looks up a random point.
@@ -25,7 +27,7 @@ pub(crate) fn look_up_anywhere(world: &mut World) -> (usize, Command<Place>, ())
     (node, Command::FindNode { target }, ())
 }
 
-/// A node puts a random value, until so many of the nearest hold it; also where it then lies.
+/// Builds a put of a random value from a random node, which succeeds at `enough` replicas. Also returns its slot.
 pub(crate) fn put_anywhere(
     world: &mut World,
     expiry: UnixTime,
@@ -43,8 +45,8 @@ pub(crate) fn put_anywhere(
     (world.anyone(), command, slot)
 }
 
-/// Puts so many random values that live for six days, `per_second` a second, each at the node that `by` names and until
-/// all of its holders were asked; tells after each how many there are. Says where they lie.
+/// Puts `count` random values with a lifetime of six days, `per_second` a second, from the nodes that `by` selects.
+/// Each put contacts all holders and then reports progress. Returns the slots.
 pub(crate) fn publish(
     world: &mut World,
     count: usize,
@@ -81,10 +83,10 @@ pub(crate) fn publish(
     slots
 }
 
-/// Begins `count` operations, `per_second` a second, and runs the world until all of them have ended; tells of each in
-/// the order of their ends. `begin` says where the next one is begun and with which command.
+/// Starts `count` operations, `per_second` a second, and runs the world until all have finished, reporting each in
+/// order of completion. `begin` returns the node and command of the next operation.
 ///
-/// Nothing is done about other happenings: nodes may come and go meanwhile.
+/// Other notifications are ignored; churn may continue meanwhile.
 pub fn drive<T>(
     world: &mut World,
     count: usize,
@@ -134,7 +136,7 @@ pub fn drive<T>(
                         .collect();
                     for query in lost {
                         if let Some((node, note)) = under_way.remove(&query) {
-                            let effort = Effort::default();
+                            let effort = QueryStats::default();
                             end(
                                 world,
                                 Done {

@@ -1,4 +1,4 @@
-//! The `kad-sim` command: runs experiments and scenarios, and keeps what they found.
+//! The `kad-sim` command: runs experiments and scenarios, and saves their results.
 
 mod cli;
 

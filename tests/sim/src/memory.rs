@@ -1,6 +1,6 @@
-//! What this process holds.
+//! The memory use of this process.
 
-/// Bytes of memory in use now; `None` where the system does not say.
+/// Resident memory in bytes; `None` if unknown.
 #[must_use]
 pub(crate) fn resident() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;

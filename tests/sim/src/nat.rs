@@ -1,9 +1,8 @@
-//! What stands between nodes and the internet: which NATs there are, and what of two that meet.
+//! NAT types of simulated nodes, and outcomes of connection attempts.
 //!
-//! A NAT here is `kad_net::nat::model`, the one with which the machines of `kad_net::nat` are tested: mapping,
-//! filtering, expiry and poisoning, packet by packet. What a node does about it is decided by these machines
-//! themselves, the ones that the daemon drives; the world is their driver (`world/homes.rs` and its neighbours), and no
-//! rule of theirs stands here a second time.
+//! NATs are those of `kad_net::nat::model`, which models mapping, filtering, expiry and poisoning per packet. The
+//! production state machines of `kad_net::nat` make all traversal decisions; the world is only their driver
+//! (`world/homes.rs` and its submodules).
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +12,7 @@ pub use kad_net::nat::reachability::{Role, RoleChoice};
 
 use crate::Dice;
 
-/// What is in front of a node.
+/// The NAT or firewall in front of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Front {
     /// The type of NAT or firewall.
@@ -29,7 +28,7 @@ impl Front {
         forwarded: false,
     };
 
-    /// Whether strangers reach the node.
+    /// Whether the node is publicly reachable.
     #[must_use]
     pub const fn admits_strangers(self) -> bool {
         matches!(self.kind, Kind::Open | Kind::Full) || self.forwarded && !matches!(self.kind, Kind::Block)
@@ -41,22 +40,22 @@ impl Front {
 pub struct Mix {
     /// The share of nodes that are behind one.
     pub behind: f64,
-    /// Of these, the shares of types; together 1.
+    /// The share of each type among them; the sum is 1.
     pub kinds: [(Kind, f64); 7],
-    /// Of those whose routers could, the share whose port is forwarded.
+    /// The share of nodes with a forwarded port, among those whose routers support it.
     pub forwarded: f64,
 }
 
 impl Default for Mix {
-    /// Six in ten nodes are behind something. Nobody publishes all of these shares for one population, so they are set
-    /// such that what has been published comes out:
+    /// 60 % of nodes are behind a NAT or firewall. No source gives all shares for one population, so they are fitted to
+    /// these published results:
     ///
-    /// - 82 % of NATs map endpoint-independently and can be punched (Ford, Srisuresh and Kegel 2005); here all but
+    /// - 82 % of NATs map endpoint-independently and allow hole punching (Ford, Srisuresh and Kegel 2005); here all but
     ///   `Sym` and `Block`;
-    /// - more than 80 % of punches between peers that should succeed do, and 64 % of all peers are behind NATs *or
-    ///   firewalls* that allow it (Halkes and Pouwelse 2011); here some of those behind something are firewalled hosts;
-    /// - 70 % ± 7 % of punches succeed in IPFS (Trautwein et al. 2025, arXiv 2510.27500), of nodes that could not map a
-    ///   port; here the pairs in which neither is reachable, by the matrix of the laboratory: 69 %;
+    /// - more than 80 % of hole punches between peers that should succeed do, and 64 % of all peers are behind NATs *or
+    ///   firewalls* that allow it (Halkes and Pouwelse 2011); here some of the 60 % are firewalled hosts;
+    /// - 70 % ± 7 % of hole punches succeed in IPFS (Trautwein et al. 2025, arXiv 2510.27500), of nodes that could not
+    ///   map a port; here the pairs in which neither is reachable, by the matrix of the laboratory: 69 %;
     /// - a few networks let no UDP out at all.
     fn default() -> Self {
         Self {
@@ -76,12 +75,12 @@ impl Default for Mix {
 }
 
 impl Mix {
-    /// NATs with another port for each destination are mostly those of carriers, which forward nothing for anybody.
+    /// NATs with endpoint-dependent mapping are mostly carrier-grade and forward no ports.
     const fn may_forward(kind: Kind) -> bool {
         !matches!(kind, Kind::Block | Kind::Sym)
     }
 
-    /// Draws what one node is behind.
+    /// Draws the NAT or firewall of one node.
     pub fn draw(&self, dice: &mut Dice) -> Front {
         if !dice.chance(self.behind) {
             return Front::OPEN;
@@ -102,8 +101,8 @@ impl Mix {
     }
 }
 
-/// Whether two get a direct path, as the laboratory's real routers had it: with all pairs, but for a new port for each
-/// destination on one side and a filter by ports on the other. Those that strangers reach count as open.
+/// Whether two nodes get a direct path, as measured with the laboratory's routers. They do unless UDP is blocked, or
+/// endpoint-dependent mapping meets port-dependent filtering. Publicly reachable nodes count as open.
 #[must_use]
 pub fn meets_directly(one: Front, other: Front) -> bool {
     let open = |front: Front| front.admits_strangers();
@@ -114,26 +113,26 @@ pub fn meets_directly(one: Front, other: Front) -> bool {
     !(blocked || hidden(one) && strict(other) || hidden(other) && strict(one))
 }
 
-/// Two nodes that were told to connect, and what came of it.
+/// A connection attempt between two nodes, and its outcome.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Meeting {
-    /// Who asked.
+    /// The initiator.
     pub from: usize,
-    /// For whom.
+    /// The target.
     pub to: usize,
-    /// When: what the other's card says was known by then.
+    /// The start time; the initiator already has the target's peer record.
     pub began: Instant,
     /// When the first byte of an answer came, over whatever path.
     pub first_byte: Option<Instant>,
     /// Whether that was over a relay.
     pub relayed: bool,
-    /// When a direct path stood.
+    /// When a direct path was established.
     pub direct: Option<Instant>,
     /// Relays that refused, or did not answer.
     pub refused: u32,
-    /// Rounds of punches in vain.
+    /// Failed rounds of hole punching.
     pub missed: u32,
-    /// From the first packet that went to the relay's end, one way there and back end to end; zero where none was used.
+    /// The end-to-end round-trip time through the relay; zero if none was used.
     pub round_trip: Duration,
 }
 

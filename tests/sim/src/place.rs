@@ -1,25 +1,24 @@
-//! Where a simulated node is: an address of four bytes that knows its groups.
+//! Four-byte addresses of simulated nodes, and their address groups.
 
 use kad_core::{Address, AddressGroups};
 
-/// The address of a simulated node: its number, and the site that it is at.
+/// The address of a simulated node: its number and its subnet.
 ///
-/// Four bytes, because a table of a hundred thousand nodes' density has some three hundred of them and a simulation has
-/// as many tables as nodes.
+/// It takes only four bytes, because each table in a network of 100,000 nodes holds about 300 addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place(u32);
 
-/// Bits of a place that number the node: sixteen million nodes.
+/// Bits of an address that number the node: sixteen million nodes.
 const NUMBER_BITS: u32 = 24;
 
-/// Where a node stands in the address space, which decides how many of its kind others let into their tables.
+/// The subnet of a node, which determines the address group limits that apply to it in routing tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Site {
     /// A private network, in which addresses have no groups and nothing is limited.
     Private,
     /// Somewhere on the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
     Scattered,
-    /// One of 200 shared sites, each a /24; sites with the same number divided by four share a /16.
+    /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a /16.
     Shared(u8),
 }
 
@@ -30,10 +29,10 @@ impl Place {
     /// The most nodes that a simulation can number.
     pub const MAX_NUMBER: u32 = (1 << NUMBER_BITS) - 1;
 
-    /// The node of this number, at this site.
+    /// Creates the address of node `number` in the subnet `site`.
     ///
     /// # Panics
-    /// If the number is above [`MAX_NUMBER`](Self::MAX_NUMBER) or the site above 200: a bug of the experiment.
+    /// If the number is above [`MAX_NUMBER`](Self::MAX_NUMBER) or the subnet number above 200: a bug of the experiment.
     #[must_use]
     pub fn new(number: u32, site: Site) -> Self {
         assert!(
@@ -59,7 +58,7 @@ impl Place {
     }
 }
 
-/// The number and, where it is not private, the site.
+/// The number and, where it is not private, the subnet.
 impl std::fmt::Debug for Place {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 >> NUMBER_BITS {

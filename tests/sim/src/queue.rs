@@ -1,20 +1,19 @@
-//! The one queue of everything that will happen.
+//! The event queue: a hierarchical timing wheel.
 //!
-//! A wheel of wheels. The digits of a time, six bits each, are compared with those of the time that was reached last:
-//! the first one in which they differ says on which wheel an event lies, and that digit in which of its 64 slots. On
-//! the lowest wheel a slot is one microsecond. When that wheel is empty, the next slot of the lowest one that is not is
-//! dealt out to the wheels below it. So an event is written as often as its time has digits below the first that
-//! differs, three or four times for a message, always behind others, and nothing is ever compared or searched: with a
-//! million timers waiting, a heap would miss the cache a dozen times for each event.
+//! Times are split into 6-bit digits. The first digit in which an event's time differs from the current time selects
+//! the wheel, and its value one of 64 slots. A slot of the lowest wheel is 1 µs. When that wheel is empty, the next
+//! slot of the lowest non-empty wheel cascades to the wheels below. An event is thus appended once per lower digit,
+//! three or four times for a message, and never compared or searched. With a million timers, a heap would miss the
+//! cache a dozen times per event.
 
 use std::collections::VecDeque;
 
 use kad_core::Instant;
 
-/// Events by their time, and those of one time in the order in which they were put in.
+/// Events ordered by time, then by insertion.
 ///
-/// Events of one time share a slot whenever they were put in, and slots keep their order, so nothing has to remember
-/// it. An event takes 16 bytes here; what it carries lies still in a slab.
+/// Simultaneous events share a slot and slots preserve order, so no sequence number is needed. An event takes 16 bytes
+/// here; its payload stays in a slab.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     /// Nothing before this time is left, and nothing may be put in before it.
@@ -34,8 +33,8 @@ const SLOTS: usize = 1 << DIGIT;
 /// Digits of a time.
 const WHEELS: u32 = u64::BITS.div_ceil(DIGIT);
 
-/// Slots from this wheel on, 17 s and longer, give their memory back when they are dealt out: they are used once in a
-/// long while, and hold the timers of all nodes.
+/// Slots from this wheel on, 17 s and longer, give their memory back when they cascade: they are used once in a long
+/// while, and hold the timers of all nodes.
 const LONG: usize = 4;
 
 #[derive(Debug)]
@@ -45,14 +44,14 @@ struct Wheel {
     slots: Vec<VecDeque<(u64, Ticket)>>,
 }
 
-/// A timer, which carries nothing, or the place of a payload.
+/// A timer, which carries nothing, or the index of a payload.
 #[derive(Debug, Clone, Copy)]
 enum Ticket {
     Timer(u32),
     Payload(u32),
 }
 
-/// What has come up.
+/// An event that is due.
 #[derive(Debug)]
 pub(crate) enum Due<T> {
     /// The timer of a node.
@@ -76,12 +75,12 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Everything that waits.
+    /// The number of pending events.
     pub(crate) const fn len(&self) -> usize {
         self.waiting
     }
 
-    /// Puts something in. What lies in the past comes next.
+    /// Schedules an event. One in the past is due next.
     pub(crate) fn push(&mut self, at: Instant, payload: T) {
         let place = match self.free.pop() {
             Some(place) => {

@@ -1,4 +1,4 @@
-//! What an experiment found, beside what others published.
+//! The results of an experiment, with published references.
 
 use std::fmt;
 
@@ -7,13 +7,13 @@ use std::fmt;
 pub struct Row {
     /// What was measured; unique in its experiment, and the same in every run.
     pub metric: String,
-    /// What it is counted in, for people: "ms", "%", "RPCs"; empty for plain numbers.
+    /// The display unit: "ms", "%", "RPCs"; empty for plain numbers.
     pub unit: &'static str,
-    /// What others published or what theory says.
+    /// The published or theoretical value.
     pub reference: Option<f64>,
-    /// What we want.
+    /// The bound that the result should meet.
     pub target: Option<Target>,
-    /// What it is.
+    /// The measured value.
     pub result: f64,
 }
 
@@ -35,7 +35,7 @@ impl Target {
         Self::Between(value - distance, value + distance)
     }
 
-    /// Whether a result is what we want. Something that could not be measured (NaN) is not.
+    /// Whether a result meets the target. NaN (not measured) never does.
     #[must_use]
     pub fn is_met_by(self, result: f64) -> bool {
         match self {
@@ -56,7 +56,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// A number for people: up to four significant digits.
+/// Formats a number with up to four significant digits.
 #[must_use]
 pub fn short(number: f64) -> String {
     let digits = match number.abs() {
@@ -85,14 +85,14 @@ impl Row {
         }
     }
 
-    /// The same with what others have.
+    /// Sets the reference value.
     #[must_use]
     pub const fn reference(mut self, reference: f64) -> Self {
         self.reference = Some(reference);
         self
     }
 
-    /// The same with what we want.
+    /// Sets the target.
     #[must_use]
     pub const fn target(mut self, target: Target) -> Self {
         self.target = Some(target);
@@ -109,7 +109,7 @@ impl Row {
 /// A curve of a plot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Curve {
-    /// What it shows.
+    /// The label in the legend.
     pub name: String,
     /// Points from left to right.
     pub points: Vec<(f64, f64)>,
@@ -118,7 +118,7 @@ pub struct Curve {
 /// A plot.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Chart {
-    /// What it is about.
+    /// The title.
     pub title: String,
     /// What the horizontal axis counts, with its unit.
     pub x: String,
@@ -126,18 +126,18 @@ pub struct Chart {
     pub y: String,
     /// Whether the horizontal axis is logarithmic.
     pub log_x: bool,
-    /// Its curves, at most a dozen, or nobody can tell them apart.
+    /// The curves; at most 12 are distinguishable.
     pub curves: Vec<Curve>,
 }
 
-/// What one run of an experiment with one seed found.
+/// The results of one run with one seed.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Report {
-    /// The figures, in the order in which people read them.
+    /// The figures, in display order.
     pub rows: Vec<Row>,
-    /// Plots, where a curve says more.
+    /// The plots.
     pub charts: Vec<Chart>,
-    /// Things that a reader should know: what was left out, what a figure does not say.
+    /// Caveats for the reader, such as omissions and the limits of a figure.
     pub notes: Vec<String>,
     /// The hash of all events of all worlds of the run.
     pub trace: u64,
@@ -146,7 +146,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Takes the events and the hash of a world that has come to its end.
+    /// Adds the event count and hash of a finished world.
     pub fn close(&mut self, world: &crate::World) {
         self.events += world.events();
         self.trace = (self.trace.rotate_left(17) ^ world.trace().hash()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -163,12 +163,12 @@ impl Report {
 pub struct Samples(Vec<f64>);
 
 impl Samples {
-    /// One more.
+    /// Adds a sample.
     pub fn push(&mut self, sample: f64) {
         self.0.push(sample);
     }
 
-    /// How many.
+    /// The number of samples.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
@@ -180,19 +180,19 @@ impl Samples {
         self.0.is_empty()
     }
 
-    /// Their mean; NaN of none.
+    /// The mean; NaN if empty.
     #[must_use]
     pub fn mean(&self) -> f64 {
         self.0.iter().sum::<f64>() / self.0.len() as f64
     }
 
-    /// The share that is at least so large; NaN of none.
+    /// The share of samples that are at least `least`; NaN if empty.
     #[must_use]
     pub fn share_from(&self, least: f64) -> f64 {
         self.0.iter().filter(|&&sample| sample >= least).count() as f64 / self.0.len() as f64
     }
 
-    /// The value that a share of them does not exceed (nearest rank); NaN of none.
+    /// The quantile at `share` (nearest rank); NaN if empty.
     pub fn quantile(&mut self, share: f64) -> f64 {
         self.0.sort_unstable_by(f64::total_cmp);
         let rank = (self.0.len() as f64 * share).ceil() as usize;

@@ -1,11 +1,10 @@
-//! Scenarios: what a network is like and what it is asked to do, from a TOML file.
+//! Scenarios: a network and its load, described in a TOML file.
 //!
-//! A scenario needs no Rust: `kad-sim run FILE.toml` runs it and reports the general figures of a network under load.
-//! What it cannot say, an experiment of one's own can. Every field is in `docs/simulation.md`.
+//! `kad-sim run FILE.toml` runs a scenario and reports general figures of the network under load. `docs/simulation.md`
+//! lists every field. For anything else, write an experiment in Rust.
 //!
-//! The order of what happens: the nodes join one after the other; sybils join like anybody; all settle; adversaries
-//! turn; values are stored; the dead die; nodes begin to come and go; the load begins, and after the warm-up it is
-//! measured.
+//! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start; values are stored; a
+//! share of the nodes crashes; churn starts; the load starts, and is measured after the warm-up.
 
 mod enemies;
 mod error;
@@ -45,24 +44,24 @@ pub struct Scenario {
     load: Load,
 }
 
-/// Whether nodes come and go.
+/// The churn model.
 #[derive(Debug, Clone)]
 enum Life {
-    /// They stay.
+    /// No churn.
     Still,
-    /// As these distributions say.
+    /// Sessions drawn from distributions.
     Sessions(Sessions),
-    /// As it was measured.
+    /// Sessions replayed from a trace.
     Trace(Arc<SessionTrace>),
 }
 
-/// A cut through the network.
+/// A network partition.
 #[derive(Debug, Clone, Copy)]
 struct Partition {
     /// From the beginning of what is measured.
     at: Duration,
     lasts: Duration,
-    /// Of the nodes, on the other side.
+    /// The share of nodes that are cut off.
     share: f64,
 }
 
@@ -71,11 +70,11 @@ struct Partition {
 struct Group {
     kind: Kind,
     members: Members,
-    /// Contacts in a lie.
+    /// Contacts per forged response.
     told: usize,
-    /// Whose tables are flooded.
+    /// The number of nodes whose tables are flooded.
     victims: usize,
-    /// Knocks at each victim in a second.
+    /// Requests per victim and second.
     rate: usize,
 }
 
@@ -86,21 +85,21 @@ enum Kind {
     Flooding,
 }
 
-/// Who turns.
+/// The nodes that become adversaries.
 #[derive(Debug, Clone)]
 enum Members {
     /// This share of the nodes.
     Share(f64),
-    /// So many nodes that join for it.
+    /// Additional nodes that join for the attack.
     Sybils {
         count: usize,
         near: Near,
-        /// They stand at so many shared sites; 0 for the site of the others.
+        /// The number of shared subnets that they use; with 0, they are addressed like the other nodes.
         sites: u8,
     },
 }
 
-/// Where sybils lie.
+/// The position of Sybil ids in the key space.
 #[derive(Debug, Clone, Copy)]
 enum Near {
     /// Anywhere.
@@ -111,13 +110,13 @@ enum Near {
     FirstValue,
 }
 
-/// What the network is asked.
+/// The operations that the network performs.
 #[derive(Debug, Clone, Copy)]
 struct Load {
     /// Values that are stored before the load begins.
     values: usize,
     value_bytes: usize,
-    /// Each for a node and second.
+    /// Rates per node and second.
     lookups: f64,
     puts: f64,
     gets: f64,
@@ -152,19 +151,19 @@ impl Scenario {
         reading::parse(path, text)
     }
 
-    /// What the scenario is about, in its own words.
+    /// The title given in the file.
     #[must_use]
     pub fn title(&self) -> &str {
         &self.title
     }
 
-    /// Nodes, as the file has it; sybils are not counted.
+    /// Nodes, as the file has it; Sybils are not counted.
     #[must_use]
     pub const fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// The most nodes that this scenario can be run with: the simulation must number the sybils, too.
+    /// The most nodes that this scenario can be run with: the simulation must number the Sybils, too.
     #[must_use]
     pub fn most_nodes(&self) -> usize {
         Place::MAX_NUMBER as usize - self.sybils()
@@ -173,7 +172,7 @@ impl Scenario {
     /// The fewest nodes that make a network.
     pub const MIN_NODES: usize = 2;
 
-    /// Nodes that join to turn.
+    /// The number of Sybil nodes.
     fn sybils(&self) -> usize {
         self.adversaries
             .iter()

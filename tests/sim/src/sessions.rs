@@ -1,4 +1,4 @@
-//! When nodes are up and when they are down.
+//! Churn models: when nodes are up and down.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,21 +8,21 @@ use rand_distr::{Exp, Weibull};
 
 use crate::Dice;
 
-/// How long nodes stay, and stay away.
+/// The distributions of uptime and downtime.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sessions {
     /// How long a node is up.
     pub up: Span,
     /// How long it is down before it comes back.
     pub down: Span,
-    /// Who comes back.
+    /// Whether the same node or a new one comes back.
     pub returns: Returns,
 }
 
-/// A span of time, drawn anew each time.
+/// A distribution of durations.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Span {
-    /// Without memory.
+    /// The exponential (memoryless) distribution.
     Exponential {
         /// The mean.
         mean: Duration,
@@ -38,12 +38,12 @@ pub enum Span {
     Fixed(Duration),
 }
 
-/// Who comes up where a node went down.
+/// The identity with which a stopped node restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Returns {
-    /// The same node with the same id and its records, as a daemon on a disk does. It remembers contacts.
+    /// The same id, records and saved contacts, like a daemon with a data directory.
     Itself,
-    /// A stranger with a new id and nothing, as in Li et al. 2005.
+    /// A new id and no state, as in Li et al. 2005.
     Stranger,
 }
 
@@ -64,7 +64,7 @@ impl Sessions {
         }
     }
 
-    /// Exponential sessions after which a stranger takes the node's place at once.
+    /// Exponential sessions; a new node immediately replaces each one that leaves.
     #[must_use]
     pub const fn strangers(mean: Duration) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl Sessions {
 }
 
 impl Span {
-    /// One span, at least a millisecond.
+    /// Draws a duration of at least 1 ms.
     pub fn draw(&self, dice: &mut Dice) -> Duration {
         let seconds = match self {
             // What is not a distribution (a mean of zero) draws zero.
@@ -88,16 +88,16 @@ impl Span {
             }
             Self::Fixed(span) => span.as_secs_f64(),
         };
-        /// A hundred years; nobody waits for longer.
+        /// About 100 years, in seconds.
         const LONGEST: f64 = 3.2e9;
         Duration::from_secs_f64(seconds.clamp(0.001, LONGEST))
     }
 
-    /// What is left of a session that an observer finds under way at a random moment: longer sessions are found more
-    /// often, and each is found evenly anywhere in it.
+    /// Draws the remainder of a session observed at a random moment. Sessions are weighted by length, and the moment is
+    /// uniform within the session.
     pub fn draw_residual(&self, dice: &mut Dice) -> Duration {
         match self {
-            // Without memory: what is left is as long as the whole.
+            // Memoryless: the remainder has the same distribution.
             Self::Exponential { .. } => self.draw(dice),
             Self::Fixed(span) => span.mul_f64(dice.share()),
             Self::Weibull { .. } => {
@@ -119,7 +119,7 @@ impl Span {
 /// Sessions laid end to end to find one by length; more change little.
 const RESIDUAL_SAMPLES: usize = 64;
 
-/// Sessions as they were measured: who is up from when to when.
+/// Measured sessions: the times at which each node is up.
 ///
 /// The text has a line `NODE UP DOWN` for each session: the node's number and two times in seconds from the start of
 /// the experiment. Empty lines and those that begin with `#` are passed over.
@@ -153,7 +153,7 @@ impl fmt::Display for TraceError {
 impl std::error::Error for TraceError {}
 
 impl SessionTrace {
-    /// The number of nodes that the trace speaks of: one more than the highest.
+    /// The number of nodes: the highest node number plus one.
     #[must_use]
     pub fn nodes(&self) -> usize {
         self.sessions

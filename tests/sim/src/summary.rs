@@ -1,4 +1,4 @@
-//! What several runs of one experiment found together.
+//! Combines the results of several runs of one experiment.
 
 use crate::batch::Run;
 use crate::report::{Chart, Row};
@@ -17,11 +17,11 @@ pub struct Figure {
 /// Means over seeds.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Summary {
-    /// The figures, in the order in which people read them.
+    /// The figures, in display order.
     pub figures: Vec<Figure>,
     /// The plots of the first seed.
     pub charts: Vec<Chart>,
-    /// What a reader should know, each note once.
+    /// The notes of all runs, without duplicates.
     pub notes: Vec<String>,
     /// The hashes of all runs, folded in the order of the seeds; of one run it is its own.
     pub trace: u64,
@@ -32,7 +32,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// Of runs in the order of their seeds.
+    /// Summarises runs given in seed order.
     #[must_use]
     pub fn of(runs: &[Run]) -> Self {
         let mut summary = Self::default();

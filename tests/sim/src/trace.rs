@@ -1,11 +1,10 @@
-//! A running hash of everything that happens.
+//! A running hash of all events.
 
-use kad_core::{Difference, Found, Outcome, Request, Response, Segment};
+use kad_core::{Difference, Found, Outcome, QueryError, Request, Response, Segment};
 
 use crate::Place;
 
-/// What two runs of one seed must agree on: each event is folded in as it happens, with its time, its place and what it
-/// carried. No cryptography: it has to notice a difference, not an enemy.
+/// A non-cryptographic hash of each event's time, node and content. Two runs with the same seed must agree on it.
 #[derive(Debug, Clone, Copy)]
 pub struct Trace(u64);
 
@@ -33,8 +32,8 @@ impl Trace {
     pub(crate) fn request(&mut self, request: &Request) {
         match request {
             Request::Ping => self.fold(1),
-            Request::FindNode { target, card } => {
-                self.fold(2 ^ u64::from(*card) << 32 ^ target.to_limbs()[0]);
+            Request::FindNode { target, peer_record } => {
+                self.fold(2 ^ u64::from(*peer_record) << 32 ^ target.to_limbs()[0]);
             }
             Request::FindValue(ask) => self.fold(3 ^ ask.key.to_limbs()[0] ^ ask.min_seq),
             Request::Store { entries } => {
@@ -88,9 +87,9 @@ impl Trace {
                     .iter()
                     .for_each(|record| self.fold(record.key().to_limbs()[0] ^ record.seq()));
             }
-            Response::Nodes { closer, card } => {
-                if let Some(card) = card {
-                    self.fold(16 ^ card.seq());
+            Response::Nodes { closer, peer_record } => {
+                if let Some(peer_record) = peer_record {
+                    self.fold(16 ^ peer_record.seq());
                 }
                 (7, closer)
             }
@@ -115,15 +114,18 @@ impl Trace {
         }
     }
 
-    pub(crate) fn outcome(&mut self, outcome: &Outcome<Place>) {
+    pub(crate) fn outcome(&mut self, outcome: Result<&Outcome<Place>, &QueryError>) {
+        let Ok(outcome) = outcome else {
+            return self.fold(11);
+        };
         match outcome {
             Outcome::Closest(closest) => {
                 for contact in closest {
                     self.fold(contact.id.to_key().to_limbs()[0]);
                 }
             }
-            Outcome::Located { closest, card } => {
-                self.fold(17 ^ card.as_ref().map_or(0, kad_core::Record::seq));
+            Outcome::Located { closest, peer_record } => {
+                self.fold(17 ^ peer_record.as_ref().map_or(0, |record| record.seq()));
                 for contact in closest {
                     self.fold(contact.id.to_key().to_limbs()[0]);
                 }
@@ -138,9 +140,9 @@ impl Trace {
             }
             Outcome::Bootstrapped { contacts } => self.fold(*contacts as u64),
             Outcome::Pong { .. } => self.fold(10),
-            Outcome::Failed(_) => self.fold(11),
-            Outcome::HandedOver { records } => self.fold(15 ^ records << 8),
-            Outcome::Told { closer, .. } => self.fold(12 ^ closer.len() as u64),
+            Outcome::HandedOff { records } => self.fold(15 ^ records << 8),
+            Outcome::Contacts { closer, .. } => self.fold(12 ^ closer.len() as u64),
+            _ => self.fold(18),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the messages of a simulation would weigh on a wire.
+//! Counts simulated messages and their encoded sizes.
 
 use std::ops::{AddAssign, Sub};
 
@@ -125,7 +125,7 @@ impl AddAssign for Traffic {
     }
 }
 
-/// What came since an earlier count.
+/// The traffic since an earlier count.
 impl Sub for Traffic {
     type Output = Self;
 
@@ -182,8 +182,8 @@ pub fn request_bytes(request: &Request) -> u64 {
     FRAME
         + match request {
             Request::Ping => 0,
-            // The card is asked for and given as an extension: its number, and a list of bytes.
-            Request::FindNode { card, .. } => ID_BYTES as u64 + 2 * u64::from(*card),
+            // The peer record is asked for and given as an extension: its number, and a list of bytes.
+            Request::FindNode { peer_record, .. } => ID_BYTES as u64 + 2 * u64::from(*peer_record),
             Request::FindValue(ask) => {
                 let after = 1 + ask.after.map_or(0, |_| ID_BYTES as u64);
                 ID_BYTES as u64 + 2 + number(ask.min_seq) + after
@@ -218,12 +218,12 @@ pub fn response_bytes(response: &Response<Place>) -> u64 {
     FRAME
         + match response {
             Response::Pong { unix, .. } => number(unix.as_secs()) + ADDRESS,
-            Response::Nodes { closer, card } => {
-                let card = card.as_ref().map_or(0, |card| {
-                    let bytes = card.as_bytes().len() as u64;
+            Response::Nodes { closer, peer_record } => {
+                let peer_record = peer_record.as_ref().map_or(0, |peer_record| {
+                    let bytes = peer_record.as_bytes().len() as u64;
                     1 + number(bytes) + bytes
                 });
-                contacts(closer) + card
+                contacts(closer) + peer_record
             }
             Response::Values { found, next, closer } => {
                 let one = |found: &Found| {
@@ -306,7 +306,7 @@ mod tests {
             .expect("a value that the network allows")
     }
 
-    fn card() -> Record {
+    fn peer_record() -> Record {
         let keypair = kad_core::Keypair::from_secret(&[3; 32]);
         let version = kad_core::MutableVersion {
             salt: b"",
@@ -315,7 +315,8 @@ mod tests {
             expiry: NOW + Duration::from_secs(86_400),
             value: Some(&[7; 300]),
         };
-        Record::mutable(&keypair, &version, codec().rules(), NOW).expect("a card that the network allows")
+        Record::mutable(&keypair, &version, codec().rules(), NOW)
+            .expect("a peer record that the network allows")
     }
 
     /// The same with the addresses that the codec knows.
@@ -332,9 +333,9 @@ mod tests {
                 unix,
                 observed: socket(observed),
             },
-            Response::Nodes { closer, card } => Response::Nodes {
+            Response::Nodes { closer, peer_record } => Response::Nodes {
                 closer: all(closer),
-                card,
+                peer_record,
             },
             Response::Values { found, next, closer } => Response::Values {
                 found,
@@ -374,11 +375,11 @@ mod tests {
             Request::Ping,
             Request::FindNode {
                 target: ask.key,
-                card: false,
+                peer_record: false,
             },
             Request::FindNode {
                 target: ask.key,
-                card: true,
+                peer_record: true,
             },
             Request::FindValue(ask),
             Request::FindValue(FindValue {
@@ -428,11 +429,11 @@ mod tests {
             },
             Response::Nodes {
                 closer: Vec::new(),
-                card: None,
+                peer_record: None,
             },
             Response::Nodes {
                 closer: contacts(20),
-                card: Some(card()),
+                peer_record: Some(peer_record()),
             },
             Response::Values {
                 found: vec![digest],

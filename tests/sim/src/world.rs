@@ -1,16 +1,16 @@
-//! A network in virtual time: the nodes, the wires between them, and one queue of everything that will happen.
+//! A network in virtual time: nodes, links and one event queue.
 //!
 //! ```text
 //!            ┌──────── Queue: timers, messages, sessions, wake-ups ◄──────────┐
 //!            ▼                                                                │
 //!   World::next ─► Kademlia::handle ─► Outbox ─► Links (delay, loss, dials) ──┤
-//!            │             └─► Shelf (memory store) ──────────────────────────┘
+//!            │             └─► TestStore (memory store) ──────────────────────┘
 //!            ▼
 //!        Happening: what the experiment waits for
 //! ```
 //!
-//! Each node is a whole [`Kademlia`], the one that `kad-node` drives, with the memory store of `kad-store`. The world
-//! is its driver: it owes the machine what the contract in `kad-core` says, and nothing here knows how a lookup works.
+//! Each node is a complete [`Kademlia`], as in `kad-node`, with the memory store of `kad-store`. The world implements
+//! the driver contract of `kad-core` and contains no lookup logic.
 
 mod access;
 mod calls;
@@ -23,9 +23,9 @@ mod wires;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Contact, Duration, Effort, Failure, Input, Instant, Kademlia, NetworkId, NodeId, Now,
-    Outbox, Outcome, Parameters, QueryId, Request, RequestId, Response, Rules, StoreId, StoreOp, StoreReply,
-    UnixTime,
+    Command, Config, Contact, Duration, Failure, Input, Instant, Kademlia, NetworkId, NodeId, Now, Outbox,
+    Outcome, Parameters, QueryError, QueryId, QueryStats, Request, RequestId, Response, Rules, StoreId,
+    StoreOp, StoreReply, UnixTime,
 };
 
 use self::access::{Access, Crossing};
@@ -43,7 +43,7 @@ use crate::{Census, Dice, Links, Place, Sessions, Site, Trace, Traffic};
 /// When the simulated world begins, on its wall clocks.
 pub const BEGINNING: UnixTime = UnixTime::from_secs(1_800_000_000);
 
-/// Queries of the world's own, which no experiment is told of: joining.
+/// Marks the world's own queries (joins), which are not reported to the experiment.
 const OWN_QUERY: u64 = 1 << 63;
 
 /// A simulated network.
@@ -63,18 +63,20 @@ pub struct World {
     outbox: Outbox<Place>,
     told: std::collections::VecDeque<Happening>,
     now: Instant,
+    /// The queries under way, by node and by the id that its core gave to them.
+    queries: std::collections::BTreeMap<(u32, QueryId), QueryId>,
     next_query: u64,
     sessions: Option<Sessions>,
-    /// What stands in front of each node; empty where nothing does.
+    /// The NAT state of each node; empty in a world without NATs.
     homes: Vec<Home>,
-    /// Nodes that have a home, by their ids.
+    /// The numbers of nodes with NAT state, by id.
     numbers: std::collections::BTreeMap<NodeId, u32>,
-    /// Nodes that were told to connect, and what they have between them.
+    /// Connection attempts and their state.
     meetings: Vec<Meeting>,
     talks: Vec<Talk>,
-    /// Nodes between which nothing gets through, by their side; empty for none.
+    /// Each node's side of the partition; empty if there is none.
     sides: Vec<u8>,
-    /// Who rejoins asks one of these, besides those whom it remembers.
+    /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
     entrances: Vec<Contact<Place>>,
     dice: Dice,
     wires: Dice,
@@ -83,7 +85,7 @@ pub struct World {
     events: u64,
 }
 
-/// Something on its way through the queue.
+/// A queued event.
 #[derive(Debug)]
 enum Arrival {
     Request {
@@ -140,66 +142,49 @@ enum Arrival {
         port: u16,
         word: Word,
     },
-    /// The timer of the machines of a node behind a NAT.
+    /// The timer of a node behind a NAT.
     Home {
         node: u32,
     },
-    /// A target has had its time.
-    Unanswered {
-        node: u32,
-        target: NodeId,
-        nonce: [u8; 16],
-    },
-    /// A place is to be kept.
-    Keep {
-        node: u32,
-        relay: NodeId,
-        life: u32,
-    },
-    /// A node may need more who tell it where it is.
+    /// The NAT agent of a node learns of its connections.
     Tick {
         node: u32,
         life: u32,
     },
-    /// A server reminds its NAT that it is there.
-    Remind {
-        node: u32,
-        life: u32,
-    },
-    /// Something that one of two does later.
+    /// A deferred step of a connection attempt.
     Errand {
         meeting: u32,
         errand: Errand,
     },
 }
 
-/// What an experiment is told.
+/// A notification for the experiment.
 #[derive(Debug)]
 pub enum Happening {
-    /// A query that it started has ended.
+    /// A query of the experiment has finished.
     Finished {
-        /// Where.
+        /// The node that ran it.
         node: usize,
-        /// Which.
+        /// The id of the query.
         query: QueryId,
-        /// What came of it.
-        outcome: Outcome<Place>,
-        /// What it took.
-        effort: Effort,
+        /// The outcome.
+        outcome: Result<Outcome<Place>, QueryError>,
+        /// The cost of the query.
+        effort: QueryStats,
     },
-    /// A time for which it asked has come.
+    /// A timer of the experiment has expired.
     Woke {
         /// As given to [`World::wake`].
         token: u64,
     },
     /// A node has come up.
     Up {
-        /// Which; its number stays, its id may be new.
+        /// The node's number, which is stable; its id may be new.
         node: usize,
     },
-    /// A node went down without a word.
+    /// A node has stopped without notifying its peers.
     Down {
-        /// Which.
+        /// The node's number.
         node: usize,
     },
 }
@@ -225,6 +210,7 @@ impl World {
             outbox: Outbox::new(),
             told: std::collections::VecDeque::new(),
             now: Instant::from_micros(1_000_000),
+            queries: std::collections::BTreeMap::new(),
             next_query: 0,
             sessions: None,
             homes: Vec::new(),
@@ -241,8 +227,8 @@ impl World {
         }
     }
 
-    /// Runs the world until something happens that the experiment is told of; `None` when that is not before `until`,
-    /// where the clock then stands.
+    /// Runs the world until the next notification. If there is none before `until`, stops the clock there and returns
+    /// `None`.
     pub fn next(&mut self, until: Instant) -> Option<Happening> {
         loop {
             if let Some(happening) = self.told.pop_front() {
@@ -263,13 +249,13 @@ impl World {
         }
     }
 
-    /// Runs the world for a while; what happens is not told.
+    /// Runs the world for a duration, discarding notifications.
     pub fn run_for(&mut self, span: Duration) {
         let until = self.now + span;
         while self.next(until).is_some() {}
     }
 
-    /// Gives a node a command. Its end is told as [`Happening::Finished`].
+    /// Gives a node a command. Its outcome is reported as [`Happening::Finished`].
     ///
     /// # Panics
     /// If the node is down or an adversary: a bug of the experiment.
@@ -277,15 +263,19 @@ impl World {
         let query = QueryId(self.next_query);
         self.next_query += 1;
         assert!(self.machine(node).is_some(), "node {node} takes no commands");
-        self.feed(node as u32, Input::Command { query, command });
+        self.start_query(node as u32, query, command);
         query
     }
 
-    /// Gives a node a command and runs the world until it ends; everything else that happens meanwhile is not told.
+    /// Gives a node a command and runs the world until it finishes, discarding other notifications.
     ///
     /// # Panics
     /// If the node is not up, or goes down meanwhile.
-    pub fn ask(&mut self, node: usize, command: Command<Place>) -> (Outcome<Place>, Effort) {
+    pub fn ask(
+        &mut self,
+        node: usize,
+        command: Command<Place>,
+    ) -> (Result<Outcome<Place>, QueryError>, QueryStats) {
         let asked = self.command(node, command);
         loop {
             match self.next(Instant::MAX) {
@@ -304,7 +294,7 @@ impl World {
         }
     }
 
-    /// Asks to be woken after a while with [`Happening::Woke`].
+    /// Schedules a [`Happening::Woke`].
     pub fn wake(&mut self, after: Duration, token: u64) {
         self.queue.push(self.now + after, Arrival::Wake { token });
     }
@@ -319,13 +309,13 @@ impl World {
         }
     }
 
-    /// What records have to prove in this world.
+    /// The validation rules for records.
     #[must_use]
     pub const fn rules(&self) -> &Rules {
         &self.rules
     }
 
-    /// Chance for the experiment; a part of the seed's run like everything else.
+    /// The experiment's random number generator, derived from the seed.
     pub const fn dice(&mut self) -> &mut Dice {
         &mut self.dice
     }
@@ -416,10 +406,7 @@ impl World {
                 self.on_word(from, source, to, port, word);
             }
             Arrival::Home { node } => self.on_home(node),
-            Arrival::Unanswered { node, target, nonce } => self.on_unanswered(node, target, nonce),
-            Arrival::Keep { node, relay, life } => self.on_keep(node, relay, life),
             Arrival::Tick { node, life } => self.on_tick(node, life),
-            Arrival::Remind { node, life } => self.on_remind(node, life),
             Arrival::Errand { meeting, errand } => self.on_errand(meeting, errand),
         }
     }
@@ -465,10 +452,10 @@ impl World {
     }
 }
 
-/// In place of a node's epoch: whichever life it is in.
+/// Matches any epoch of a node.
 const ANY_LIFE: u32 = u32::MAX;
 
-/// In a call, an asker that does not wait for the answer.
+/// Marks a requester that does not wait for the response.
 const NOBODY: u32 = u32::MAX;
 
 impl std::fmt::Debug for World {

@@ -1,4 +1,4 @@
-//! `docs/simulation.md` says what the code does.
+//! Checks `docs/simulation.md` against the code.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -67,9 +67,10 @@ fn the_scenario_with_every_field_is_one_and_has_every_field() {
 
 #[test]
 fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
-    /// Who only asks makes no network, who stores nothing makes one that holds nothing; ids of a simulation are not
-    /// ground; limits are all there or all not.
-    const OTHERS: [&str; 7] = [
+    /// Clients alone form no network, and nodes without stores hold nothing; simulated ids need no proof of work;
+    /// limits are enabled or disabled together.
+    const OTHERS: [&str; 8] = [
+        "tuning",
         "read_only",
         "stores",
         "puzzle_bits",

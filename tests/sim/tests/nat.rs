@@ -1,4 +1,4 @@
-//! Nodes behind NATs: the laboratory's types, in worlds of the production core and the production machines.
+//! Tests of the production core and NAT state machines behind the laboratory's NAT types.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use kad_net::nat::model::{KINDS, Kind};
 use kad_sim::nat::{Front, Role, RoleChoice, meets_directly};
 use kad_sim::{Links, Site, World};
 
-/// Half a minute and a bit: nobody is introduced twice in that time.
+/// Just over the 30 s within which no node is introduced twice.
 const A_WHILE: Duration = Duration::from_secs(40);
 
 const fn behind(kind: Kind) -> Front {
@@ -15,7 +15,7 @@ const fn behind(kind: Kind) -> Front {
     Front { kind, forwarded }
 }
 
-/// A world with so many servers, which are servers because their operators say so.
+/// Builds a world of `count` nodes configured as servers.
 fn servers(count: usize, seed: u64) -> World {
     let links = Links {
         connections: Some(128),
@@ -51,7 +51,10 @@ fn join(world: &mut World, front: Front) -> usize {
 
 fn answers(world: &mut World, by: usize, to: usize) -> bool {
     let contact = world.contact(to);
-    matches!(world.ask(by, Command::Ping { contact }).0, Outcome::Pong { .. })
+    matches!(
+        world.ask(by, Command::Ping { contact }).0,
+        Ok(Outcome::Pong { .. })
+    )
 }
 
 #[test]
@@ -63,7 +66,7 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
             nodes.push(join(&mut world, Front { kind, forwarded }));
         }
     }
-    // One that has talked to all who could probe it: its NAT lets them in, and that proves nothing.
+    // This node has contacted every server that could probe it, so its NAT admits them and probes prove nothing.
     let met = add(&mut world, behind(Kind::Addr), RoleChoice::Auto);
     world.join(met);
     nodes.push(met);
@@ -73,7 +76,7 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
         let is_server = world.role(node) == Role::Server;
         assert_eq!(is_server, front.admits_strangers(), "{front:?}");
         assert_eq!(world.serving().contains(world.contact(node).id), is_server);
-        // Whoever is heard and does not serve has places at relays.
+        // Clients have relay reservations unless their UDP is blocked.
         let places = if is_server || front.kind == Kind::Block {
             0
         } else {
@@ -151,7 +154,7 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         };
         assert!(known(&world) >= 10);
         world.move_behind(node, behind(Kind::Cone), told);
-        // Where everybody is known there are few strangers, and those who could help are met once an hour.
+        // In a small network few servers are uncontacted, and those that could probe the node are found once an hour.
         world.run_for(Duration::from_secs(if told { 30 } else { 4 * 3600 }));
         assert_eq!(world.role(node), Role::Client, "told: {told}");
         world.run_for(Duration::from_secs(2 * 3600));

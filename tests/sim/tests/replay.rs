@@ -1,4 +1,4 @@
-//! A check that fails says how to repeat it with the seed that it failed with.
+//! A failing check prints how to reproduce it with the failing seed.
 
 use std::env;
 use std::process::Command;
@@ -53,7 +53,7 @@ fn with_a_seed_in_the_environment_only_that_one_is_run() {
 #[test]
 fn every_seed_is_run() {
     if env::var_os(SEED_VARIABLE).is_some() {
-        return; // Then it is one.
+        return; // Only one seed runs.
     }
     let sum = AtomicU64::new(0);
     check(1..=5, |seed| {

@@ -23,7 +23,7 @@ fn a_census_takes_no_records() {
     let contact = Contact::new(NodeId::default(), 0);
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record.clone())], None),
-        Err(Misfit)
+        Err(InvalidResponse)
     );
     let other = FindValue {
         key: Key::default(),
@@ -33,7 +33,7 @@ fn a_census_takes_no_records() {
     let mut task = FindValueTask::<u32>::new(other, Read::First, Region::new(other.key, 20, None));
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record)], None),
-        Err(Misfit)
+        Err(InvalidResponse)
     );
 }
 
@@ -94,7 +94,7 @@ fn read(
             core::iter::empty(),
         );
         assert!(
-            matches!(task.next(&mut lookup, true), Todo::Ask(_, Request::FindValue(page)) if page == asked)
+            matches!(task.next(Some(&mut lookup), true), QueryAction::Ask(_, Request::FindValue(page)) if page == asked)
         );
     }
 }
@@ -102,7 +102,7 @@ fn read(
 /// A page of an honest holder.
 fn honest(records: &[Record], asked: &FindValue, limit: usize) -> (Vec<Found>, Option<NodeId>) {
     let mut page = records.to_vec();
-    page.sort_by_key(|record| asked.turn_of(record.slot().provider));
+    page.sort_by_key(|record| asked.page_position(record.slot().provider));
     let more = page.len() > limit;
     page.truncate(limit);
     let next = page.last().filter(|_| more).map(|record| record.slot().provider);
@@ -151,7 +151,7 @@ fn a_reading_goes_on_behind_pages_whose_records_have_all_ended() {
     let found: Vec<_> = found.iter().map(|record| record.slot().provider).collect();
     assert_eq!(found, [live]);
     assert_eq!(pages, 6, "five, and the one that shows that it has gone round");
-    // Nor does one that tells of nothing lead anybody round for ever.
+    // A peer that returns empty pages cannot cause an endless loop either.
     let next = |asked: &FindValue| {
         let at = asked.after.unwrap_or_default().to_key().to_limbs()[0];
         NodeId::from_limbs([at + 1, 0, 0, 0])
@@ -238,11 +238,34 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
         };
         let from = from.map(contact);
         task.on_values(from.as_ref(), vec![digest], None).unwrap();
-        task.has_enough(&lookup)
+        task.has_enough_holders(&lookup)
     };
     assert!(!hold(&mut task, None), "its own copy");
     assert!(!hold(&mut task, Some(9)));
     assert!(!hold(&mut task, Some(8)));
     assert!(!hold(&mut task, Some(2)), "the first of the nearest");
     assert!(hold(&mut task, Some(4)));
+}
+
+#[test]
+fn one_holder_cannot_choose_all_providers() {
+    let (key, records) = providers(30);
+    let ask = FindValue {
+        key,
+        kind: Kind::Provider,
+        min_seq: 0,
+        after: None,
+        want: Want::Record,
+    };
+    let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
+    let seeds = (1..=10).map(|n| holder(n).into());
+    let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3, 1), seeds);
+    let mut task = FindValueTask::new(ask, Read::Gather(10), Region::new(key, 20, None));
+    for (n, own) in (1..).zip(records.chunks(10)) {
+        assert!(!task.has_enough_holders(&lookup), "before holder {n}");
+        task.on_values(Some(&holder(n)), honest(own, &ask, 10).0, None)
+            .unwrap();
+    }
+    assert!(task.has_enough_holders(&lookup));
+    assert_eq!(task.records.len(), 30);
 }

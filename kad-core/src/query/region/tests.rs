@@ -1,4 +1,4 @@
-//! Honest networks as order statistics, and crowds that were ground into them.
+//! Honest networks modelled as order statistics, and Sybil clusters inserted into them.
 
 extern crate std;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Instant;
-use crate::population::Samples;
+use crate::network_size::Samples;
 use crate::rng::Rng;
 
 const K: usize = 20;
@@ -18,8 +18,8 @@ fn uniform(rng: &mut Rng) -> f64 {
     ((rng.next_u64() >> 12) as f64 + 0.5) / (1u64 << 52) as f64
 }
 
-/// How far the nearest of so many nodes are from a random point, as shares of the space, nearest first: the least of
-/// numbers drawn evenly, each drawn given the one before.
+/// The distances of the nearest nodes of a network from a random point, as fractions of the key space, nearest first.
+/// They are the smallest of uniform random numbers, each drawn given the previous one.
 fn nearest(rng: &mut Rng, nodes: u64, count: usize) -> Vec<f64> {
     let mut share = 0.0;
     let left = (1..=nodes).rev().take(count);
@@ -34,8 +34,8 @@ fn distance(share: f64) -> Distance {
     Distance::from_limbs([(share * (1u128 << 64) as f64) as u64, 0, 0, 0])
 }
 
-/// What a node makes of so many lookups of random points.
-fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> Population {
+/// A node's estimate after the given number of lookups of random points.
+fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
     let mut samples = Samples::new();
     for _ in 0..lookups {
         let found = nearest(rng, nodes - 1, K);
@@ -45,8 +45,8 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> Population {
     samples.population(K).expect("it has looked")
 }
 
-/// Of so many random keys in networks of this size: how often the k nearest are a crowd, and how often there seems to
-/// be one among the 2 k nearest. `sybils` of them are nearer than every other node.
+/// For random keys in networks of this size: how often the k nearest are classed as a Sybil cluster, and how often one
+/// is detected among the 2 k nearest. `sybils` of them are nearer than every other node.
 fn crowds(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
     let (mut crowds, mut suspects) = (0, 0);
     for _ in 0..keys {
@@ -57,8 +57,8 @@ fn crowds(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize)
         found.extend((0..sybils).map(|_| first * uniform(rng)));
         found.sort_unstable_by(f64::total_cmp);
         let found: Vec<Distance> = found.into_iter().map(distance).collect();
-        crowds += usize::from(region.is_crowd(K as u64, found[K - 1]));
-        suspects += usize::from(region.is_suspicious(found.into_iter()));
+        crowds += usize::from(region.is_cluster(K as u64, found[K - 1]));
+        suspects += usize::from(region.is_clustered(found.into_iter()));
     }
     (crowds, suspects)
 }
@@ -72,7 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn honest_nodes_are_taken_for_a_crowd_once_in_a_hundred_keys_at_most(
+    fn honest_nodes_are_mistaken_for_a_sybil_cluster_at_most_once_in_a_hundred_keys(
         nodes in sizes(100.0, 1e6),
         lookups in 1usize..=32,
         seed: u64,
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn a_crowd_that_leaves_no_honest_node_among_the_nearest_is_found(
+    fn a_sybil_cluster_that_leaves_no_honest_node_among_the_nearest_is_found(
         nodes in sizes(100.0, 1e6),
         lookups in 1usize..=32,
         sybils in K..=60,

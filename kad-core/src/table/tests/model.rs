@@ -21,7 +21,7 @@ struct Held {
     seen: Instant,
     failures: u8,
     rtt: Option<u32>,
-    tenured: bool,
+    protected: bool,
 }
 
 /// RFC 6298 with whole numbers.
@@ -66,7 +66,7 @@ impl Model {
         all
     }
 
-    /// Who makes room in a full bucket for a contact that will be a neighbour.
+    /// The contact evicted from a full bucket for a new neighbour.
     fn victim(&self, index: u32, neighbours: &[NodeId]) -> Option<usize> {
         let bucket = self.live.get(&index)?;
         let others = (0..bucket.len()).filter(|&place| !neighbours.contains(&bucket[place].contact.id));
@@ -80,7 +80,7 @@ impl Model {
     fn wait(&mut self, config: &TableConfig, index: u32, held: Held) {
         let waiting = self.waiting.entry(index).or_default();
         waiting.push(Held {
-            tenured: false,
+            protected: false,
             ..held
         });
         waiting.sort_by_key(|held| held.seen);
@@ -89,11 +89,11 @@ impl Model {
         }
     }
 
-    fn tenured(&self, index: u32) -> usize {
-        self.live[&index].iter().filter(|held| held.tenured).count()
+    fn protected(&self, index: u32) -> usize {
+        self.live[&index].iter().filter(|held| held.protected).count()
     }
 
-    /// Contacts that must keep their place when somebody faster comes.
+    /// Contacts that a faster one must not replace.
     fn floor(config: &TableConfig, index: u32) -> usize {
         let size = config.bucket_size(index);
         size - size * usize::from(config.proximity_share) / 100
@@ -105,11 +105,11 @@ impl Model {
         if config.proximity_share == 0 || nearer < 2 * config.bucket_size.max(config.neighbourhood) {
             return Vec::new();
         }
-        let tenured = self.tenured(index);
-        let spare = tenured == 0 || tenured > Self::floor(config, index);
+        let protected = self.protected(index);
+        let spare = protected == 0 || protected > Self::floor(config, index);
         let bucket = &self.live[&index];
-        let spare = spare && (tenured > 0 || bucket.len() > Self::floor(config, index));
-        let open = |&place: &usize| spare || !bucket[place].tenured && tenured > 0;
+        let spare = spare && (protected > 0 || bucket.len() > Self::floor(config, index));
+        let open = |&place: &usize| spare || !bucket[place].protected && protected > 0;
         (0..bucket.len()).filter(open).collect()
     }
 
@@ -129,7 +129,7 @@ impl Model {
         self.live[&index].iter().filter(same).count()
     }
 
-    /// The contact of a full bucket that may have to make room for one from a region that has nobody.
+    /// The contact of a full bucket that may be evicted for one from an empty region.
     fn crowded(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
         if !config.spread || self.in_region(config, index, Self::region(config, index, id)) > 0 {
             return None;
@@ -162,18 +162,21 @@ impl Model {
     /// Puts a contact into a bucket, in the place of another one if need be; `open` if that is because the place was
     /// open to it.
     fn enter(&mut self, config: &TableConfig, index: u32, new: Held, out: Option<usize>, open: bool) {
-        if open && self.tenured(index) == 0 {
+        if open && self.protected(index) == 0 {
             self.live
                 .entry(index)
                 .or_default()
                 .iter_mut()
-                .for_each(|held| held.tenured = true);
+                .for_each(|held| held.protected = true);
         }
         let live = self.live.entry(index).or_default();
         let out = out.map(|place| live.remove(place));
-        let tenured = self.tenured(index);
-        let tenured = !open && tenured > 0 && tenured < Self::floor(config, index);
-        self.live.entry(index).or_default().push(Held { tenured, ..new });
+        let protected = self.protected(index);
+        let protected = !open && protected > 0 && protected < Self::floor(config, index);
+        self.live
+            .entry(index)
+            .or_default()
+            .push(Held { protected, ..new });
         if let Some(out) = out {
             self.wait(config, index, out);
         }
@@ -197,7 +200,7 @@ impl Model {
             seen: now,
             failures: 0,
             rtt: smoothed(same.and_then(|old| old.rtt), rtt),
-            tenured: old.is_some_and(|old| old.tenured),
+            protected: old.is_some_and(|old| old.protected),
         };
         if let Some(place) = of(live) {
             if same.is_some() || !refused {
@@ -255,15 +258,19 @@ impl Model {
         }
         let room = live.len() < config.bucket_size(index);
         let waiting = self.waiting[&index].clone();
-        let heirs: Vec<usize> = (0..waiting.len())
+        let replacements: Vec<usize> = (0..waiting.len())
             .filter(|&place| !self.refusal(config, index, &waiting[place].contact))
             .collect();
         let distance = |place: &usize| LOCAL.distance(waiting[*place].contact.id.to_key());
-        let nearest = heirs.iter().copied().min_by_key(distance).filter(|&place| {
-            let id = waiting[place].contact.id;
-            self.neighbours(config, id).contains(&id)
-        });
-        if let Some(place) = nearest.or_else(|| heirs.last().copied().filter(|_| room)) {
+        let nearest = replacements
+            .iter()
+            .copied()
+            .min_by_key(distance)
+            .filter(|&place| {
+                let id = waiting[place].contact.id;
+                self.neighbours(config, id).contains(&id)
+            });
+        if let Some(place) = nearest.or_else(|| replacements.last().copied().filter(|_| room)) {
             let promoted = self.waiting.entry(index).or_default().remove(place);
             self.enter(config, index, promoted, None, false);
             let live = self.live.entry(index).or_default();
@@ -274,12 +281,12 @@ impl Model {
 
 /// Everything that must hold between two operations.
 fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseError> {
-    let held = |known: &Known<Street>| Held {
+    let held = |known: &TableEntry<Street>| Held {
         contact: known.contact,
         seen: known.last_seen,
         failures: known.failures(),
         rtt: known.rtt(),
-        tenured: known.is_tenured(),
+        protected: known.is_protected(),
     };
     for (real, naive) in [(&table.live, &model.live), (&table.waiting, &model.waiting)] {
         let expected: Vec<Held> = naive.values().flatten().copied().collect();
@@ -288,8 +295,9 @@ fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseErro
             let bucket = real.bucket(index);
             prop_assert_eq!(real.exists(index), !bucket.is_empty());
             prop_assert!(bucket.is_sorted_by_key(|known| known.last_seen));
-            let fits =
-                |known: &Known<Street>| LOCAL.distance(known.contact.id.to_key()).leading_zeros() == index;
+            let fits = |known: &TableEntry<Street>| {
+                LOCAL.distance(known.contact.id.to_key()).leading_zeros() == index
+            };
             prop_assert!(bucket.iter().all(fits));
         }
     }
@@ -374,13 +382,13 @@ proptest! {
                     let (known, wanted) = (table.get(contact.id).is_some(), table.wants(&contact));
                     let micros = rtt.map(|rtt| Duration::from_micros(rtt.into()));
                     let admission = table.answered(now, &contact, micros);
-                    if let Admission::Replaced { out, .. } = admission {
+                    if let InsertResult::Replaced { out, .. } = admission {
                         prop_assert!(table.get(out).is_none());
                     }
-                    let enters = matches!(admission, Admission::Added | Admission::Replaced { .. });
+                    let enters = matches!(admission, InsertResult::Added | InsertResult::Replaced { .. });
                     prop_assert_eq!(enters, !known && table.get(contact.id).is_some());
                     // Whether it is fast shows only when it has answered.
-                    let fast = matches!(admission, Admission::Replaced { merit: Merit::Fast, .. });
+                    let fast = matches!(admission, InsertResult::Replaced { reason: ReplaceReason::Faster, .. });
                     prop_assert!(wanted || fast || !enters, "a stranger that may enter is worth a PING");
                     model.answered(&config, now, &contact, rtt);
                 }

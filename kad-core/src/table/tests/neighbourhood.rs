@@ -1,4 +1,4 @@
-//! Whether the nearest contacts are kept, whoever came first.
+//! Tests that the nearest contacts are kept, regardless of arrival order.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -9,9 +9,9 @@ use super::model::{Action, actions, configs};
 use super::{LOCAL, Street, at, far, ids, placed, table_of};
 use crate::table::*;
 
-fn near(out: NodeId) -> Admission<Street> {
-    let merit = Merit::Near;
-    Admission::Replaced { out, merit }
+fn near(out: NodeId) -> InsertResult<Street> {
+    let reason = ReplaceReason::Closer;
+    InsertResult::Replaced { out, reason }
 }
 
 /// A table with a full bucket 0 of these, seen in this order.
@@ -19,7 +19,10 @@ fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingT
     let mut table = table_of(K);
     table.config.neighbourhood = neighbourhood;
     for (seen, n) in contacts.into_iter().enumerate() {
-        assert_eq!(table.answered(at(seen as u64), &far(n), None), Admission::Added);
+        assert_eq!(
+            table.answered(at(seen as u64), &far(n), None),
+            InsertResult::Added
+        );
     }
     table
 }
@@ -28,7 +31,7 @@ fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingT
 fn a_neighbour_enters_a_full_bucket_in_the_place_of_the_farthest_that_is_none() {
     let mut table = full_of([5, 6, 7], 3);
     // A neighbour stays, even one that failed lately.
-    assert_eq!(table.failed(Instant::ZERO, &far(5)), Removal::Kept);
+    assert_eq!(table.failed(Instant::ZERO, &far(5)), RemoveResult::Kept);
     assert!(table.wants(&far(1)));
     let out = far(7).id;
     assert_eq!(table.answered(at(8), &far(1), None), near(out));
@@ -36,28 +39,28 @@ fn a_neighbour_enters_a_full_bucket_in_the_place_of_the_farthest_that_is_none() 
     // Three are nearer.
     assert_eq!(
         table.answered(at(9), &far(8), None),
-        Admission::Waiting { probe: Some(far(5)) }
+        InsertResult::Waiting { probe: Some(far(5)) }
     );
 }
 
 #[test]
 fn of_those_that_are_no_neighbours_one_that_failed_makes_room_first() {
     let mut table = full_of([5, 6, 7], 1);
-    assert_eq!(table.failed(Instant::ZERO, &far(6)), Removal::Kept);
+    assert_eq!(table.failed(Instant::ZERO, &far(6)), RemoveResult::Kept);
     let out = far(6).id;
     assert_eq!(table.answered(at(9), &far(0), None), near(out));
     assert_eq!(ids(&table), [5, 7, 0]);
 }
 
 #[test]
-fn who_made_room_for_a_neighbour_waits_and_comes_back() {
+fn a_contact_evicted_for_a_neighbour_waits_and_returns() {
     let mut table = full_of([1, 2, 3], 1);
     let out = far(3).id;
     assert_eq!(table.answered(at(5), &far(0), None), near(out));
     let promoted = Some(far(3));
     assert_eq!(
         table.remove(Instant::ZERO, far(1).id),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
     assert_eq!(ids(&table), [2, 3, 0]);
 }
@@ -67,12 +70,12 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
     let mut table = full_of([0, 1, 2], 5);
     for n in [4, 5] {
         assert!(table.wants(&far(n)));
-        assert_eq!(table.answered(at(n), &far(n), None), Admission::Added);
+        assert_eq!(table.answered(at(n), &far(n), None), InsertResult::Added);
     }
     assert_eq!((table.bucket_len(0), table.has_room(0)), (5, false));
     assert!(matches!(
         table.answered(at(6), &far(6), None),
-        Admission::Waiting { .. }
+        InsertResult::Waiting { .. }
     ));
     let out = far(5).id;
     assert_eq!(table.answered(at(6), &far(3), None), near(out));
@@ -80,11 +83,11 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
     // size.
     for n in [1, 2] {
         let near = Contact::new(NodeId::from_limbs([0, 0, 0, n]), Street(1));
-        assert_eq!(table.answered(at(7), &near, None), Admission::Added);
+        assert_eq!(table.answered(at(7), &near, None), InsertResult::Added);
     }
     assert_eq!(
         table.remove(Instant::ZERO, far(4).id),
-        Removal::Removed { promoted: None }
+        RemoveResult::Removed { promoted: None }
     );
     assert_eq!(table.bucket_len(0), 4);
 }
@@ -97,7 +100,7 @@ fn nearness_is_no_way_around_the_limits_of_groups() {
     }
     let third = placed(1, 1, 3);
     assert!(!table.wants(&third));
-    let refused = Admission::Refused(Refusal::Diversity);
+    let refused = InsertResult::Refused(RejectReason::Diversity);
     assert_eq!(table.answered(at(8), &third, None), refused);
 }
 
@@ -110,7 +113,7 @@ fn among_those_that_wait_a_neighbour_comes_before_the_freshest() {
     let promoted = Some(far(3));
     assert_eq!(
         table.remove(Instant::ZERO, far(1).id),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
 }
 
@@ -127,7 +130,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
-    fn who_has_answered_is_in_the_table_unless_it_left_or_as_many_were_nearer(
+    fn a_peer_that_answered_is_in_the_table_unless_it_left_or_as_many_were_nearer(
         actions in actions(),
         config in configs(),
     ) {
@@ -139,13 +142,13 @@ proptest! {
                 Action::Answered(contact, rtt) => {
                     let rtt = rtt.map(|rtt| Duration::from_micros(rtt.into()));
                     let admission = table.answered(at(step as u64), &contact, rtt);
-                    if !matches!(admission, Admission::Refused(_)) {
+                    if !matches!(admission, InsertResult::Refused(_)) {
                         owed.insert(contact.id);
                     }
                     None
                 }
                 Action::Failed(contact) => {
-                    matches!(table.failed(Instant::ZERO, &contact), Removal::Removed { .. }).then_some(contact.id)
+                    matches!(table.failed(Instant::ZERO, &contact), RemoveResult::Removed { .. }).then_some(contact.id)
                 }
                 Action::Remove(id) => {
                     let _ = table.remove(Instant::ZERO, id);
@@ -157,14 +160,14 @@ proptest! {
             for &id in &owed {
                 prop_assert!(table.get(id).is_some(), "{:?} is missing", id);
             }
-            // Whoever is a neighbour stays one until it leaves or others are nearer.
+            // A neighbour stays one until it leaves or others are nearer.
             let ids = table.contacts().map(|entry| entry.contact.id);
             owed.extend(ids.filter(|&id| nearer(&table, id) < config.neighbourhood));
         }
     }
 
     #[test]
-    fn while_nobody_leaves_the_table_has_the_nearest_of_all_that_ever_answered(
+    fn while_no_contact_leaves_the_table_has_the_nearest_of_all_that_ever_answered(
         seed in any::<u64>(),
         nodes in 1..400usize,
         k in 1..9usize,

@@ -1,4 +1,4 @@
-//! Who may take whose place for being faster, and what an attacker gets out of it.
+//! Tests of when a faster contact replaces a slower one, and of what an attacker gains from that.
 
 use alloc::vec::Vec;
 
@@ -27,19 +27,19 @@ pub(super) fn settled() -> RoutingTable<Street> {
     for bucket in 0..4 {
         for n in 0..K {
             let admission = table.answered(at(n), &of_bucket(bucket, n), ms(100 + 10 * n));
-            assert_eq!(admission, Admission::Added);
+            assert_eq!(admission, InsertResult::Added);
         }
     }
     table
 }
 
-fn fast(out: NodeId) -> Admission<Street> {
-    let merit = Merit::Fast;
-    Admission::Replaced { out, merit }
+fn fast(out: NodeId) -> InsertResult<Street> {
+    let reason = ReplaceReason::Faster;
+    InsertResult::Replaced { out, reason }
 }
 
-pub(super) fn waits(admission: &Admission<Street>) -> bool {
-    matches!(admission, Admission::Waiting { .. })
+pub(super) fn waits(admission: &InsertResult<Street>) -> bool {
+    matches!(admission, InsertResult::Waiting { .. })
 }
 
 pub(super) fn held(table: &RoutingTable<Street>, bucket: u32) -> Vec<u64> {
@@ -57,12 +57,12 @@ fn a_clearly_faster_contact_takes_the_place_of_the_slowest_which_waits() {
     let _ = table.failed(Instant::ZERO, &far(20));
     assert_eq!(
         table.remove(Instant::ZERO, far(0).id),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
 }
 
 #[test]
-fn who_was_not_measured_neither_replaces_nor_is_replaced() {
+fn an_unmeasured_contact_neither_replaces_nor_is_replaced() {
     let mut table = settled();
     assert!(waits(&table.answered(at(10), &far(20), None)));
     let mut table = RoutingTable::new(LOCAL, table.config.clone());
@@ -72,7 +72,7 @@ fn who_was_not_measured_neither_replaces_nor_is_replaced() {
         }
     }
     assert!(waits(&table.answered(at(10), &far(20), ms(1))));
-    // A contact that has moved is measured anew.
+    // A contact that has moved is measured again.
     let moved = Contact::new(far(1).id, Street(77));
     let _ = table.answered(at(11), &far(1), ms(500));
     let _ = table.answered(at(11), &moved, None);
@@ -80,7 +80,7 @@ fn who_was_not_measured_neither_replaces_nor_is_replaced() {
 }
 
 #[test]
-fn the_neighbourhood_and_its_surroundings_do_not_ask_who_is_fast() {
+fn buckets_in_and_near_the_neighbourhood_ignore_round_trip_times() {
     let mut table = settled();
     // Four are nearer than bucket 2, eight nearer than bucket 1.
     for bucket in [2, 3] {
@@ -103,7 +103,7 @@ fn half_of_a_bucket_keeps_its_places_however_fast_others_are() {
     for n in 20..30 {
         let _ = table.answered(at(n), &far(n), ms(50 - n));
     }
-    // 0 and 1 are the fastest two of those who were there first. The other two places go to ever faster ones.
+    // 0 and 1 are the fastest two of the original contacts. The other two slots go to ever faster ones.
     assert_eq!(held(&table, 0), [0, 1, 28, 29]);
     assert_eq!(table.answered(at(40), &far(40), ms(1)), fast(far(28).id));
 }
@@ -126,7 +126,7 @@ fn a_share_of_none_and_one_that_rounds_to_none_take_no_place() {
 }
 
 #[test]
-fn who_lost_a_place_does_not_win_it_back_with_one_lucky_answer() {
+fn a_replaced_contact_does_not_return_after_one_fast_response() {
     let mut table = settled();
     assert_eq!(table.answered(at(10), &far(20), ms(60)), fast(far(3).id));
     // Of 130 ms and 30 ms that makes 117, 106, 97 and 88 ms. The slowest in the bucket takes 120.
@@ -140,11 +140,11 @@ fn who_lost_a_place_does_not_win_it_back_with_one_lucky_answer() {
 #[test]
 fn a_fast_contact_that_leaves_makes_no_tenured_place_of_its_own() {
     let mut table = settled();
-    // One comes and goes again and again; whoever waits is one of its own as well.
+    // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the attacker.
     for n in 0..100 {
-        let (comes, heir) = (far(100 + 2 * n), far(101 + 2 * n));
+        let (comes, best_replacement) = (far(100 + 2 * n), far(101 + 2 * n));
         let _ = table.answered(at(100 + n), &comes, ms(1));
-        let _ = table.answered(at(100 + n), &heir, None);
+        let _ = table.answered(at(100 + n), &best_replacement, None);
         let _ = table.remove(Instant::ZERO, comes.id);
     }
     let honest = held(&table, 0).into_iter().filter(|&n| n < K);
@@ -158,7 +158,7 @@ pub(super) enum Move {
     Answers(Contact<Street>, Option<u64>),
     /// One of them is silent.
     Fails(Contact<Street>),
-    /// One of them says that it wants nobody to route through it.
+    /// One of them announces that it must not be used for routing.
     Leaves(NodeId),
     /// One of the nodes that were there first answers as ever.
     Honest(u32, u64),
@@ -197,7 +197,7 @@ pub(super) fn play(table: &mut RoutingTable<Street>, moves: Vec<Move>) {
     }
 }
 
-/// Those of a bucket who were there first.
+/// The original contacts of a bucket.
 pub(super) fn honest(table: &RoutingTable<Street>, bucket: u32) -> usize {
     held(table, bucket).into_iter().filter(|&n| n < K).count()
 }

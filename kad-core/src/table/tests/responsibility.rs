@@ -41,7 +41,7 @@ proptest! {
         prop_assert!(found.len() <= MAX_RESPONSIBILITIES);
         let own = table.local().to_key();
         for _ in 0..300 {
-            // Points all around, most of them near to the own id or to that of somebody else.
+            // Points all around, most of them near to this node's id or to that of another node.
             let near = ids.get(rng.next_u64() as usize % (ids.len() + 1)).map_or(own, |id| id.to_key());
             let near = if rng.next_u64().is_multiple_of(2) { own } else { near };
             let bits = rng.next_u64() >> (rng.next_u64() % 63);
@@ -49,14 +49,14 @@ proptest! {
             let key = Key::from_limbs([top ^ bits, rng.next_u64(), 0, 0]);
             let within = found.iter().filter(|prefix| prefix.contains(key)).count();
             let right = usize::from(is_responsible(&table, key, k));
-            // With too many parts to tell, some are told as a whole.
+            // If there are too many parts to list, some are merged.
             prop_assert!(within == right || found.len() == MAX_RESPONSIBILITIES && within == 1, "{:?}", key);
         }
     }
 }
 
 #[test]
-fn with_buckets_of_twenty_nobody_has_too_many_parts_to_tell() {
+fn with_buckets_of_twenty_no_node_has_too_many_parts_to_list() {
     for seed in 0..200 {
         let (table, ..) = table(seed, 2_000, 20);
         let found = table.responsibilities(20);

@@ -1,4 +1,4 @@
-//! Who may take whose place for coming from elsewhere, and what an attacker gets out of it.
+//! Tests of when a contact from another region replaces an existing one, and of what an attacker gains from that.
 
 use proptest::prelude::*;
 
@@ -13,9 +13,9 @@ fn from(region: u64, bucket: u32, n: u64) -> Contact<Street> {
     Contact::new(id, Street(n as u32))
 }
 
-fn apart(out: &Contact<Street>) -> Admission<Street> {
-    let (out, merit) = (out.id, Merit::Apart);
-    Admission::Replaced { out, merit }
+fn apart(out: &Contact<Street>) -> InsertResult<Street> {
+    let (out, reason) = (out.id, ReplaceReason::FillsGap);
+    InsertResult::Replaced { out, reason }
 }
 
 /// How many contacts each region of a bucket has.
@@ -28,7 +28,7 @@ fn spread(table: &RoutingTable<Street>, bucket: u32) -> [usize; 4] {
 }
 
 #[test]
-fn who_comes_from_a_region_without_contacts_takes_the_place_of_one_of_a_crowd() {
+fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
     let mut table = settled();
     assert_eq!(spread(&table, 0), [4, 0, 0, 0]);
     // Once the places that wait are taken, a stranger of a region that is there is not worth a PING any more.
@@ -49,7 +49,7 @@ fn who_comes_from_a_region_without_contacts_takes_the_place_of_one_of_a_crowd() 
 }
 
 #[test]
-fn who_made_room_for_another_region_waits_and_comes_back() {
+fn a_contact_evicted_for_another_region_waits_and_returns() {
     let mut table = settled();
     assert_eq!(
         table.answered(at(31), &from(2, 0, 31), None),
@@ -58,12 +58,12 @@ fn who_made_room_for_another_region_waits_and_comes_back() {
     let promoted = Some(from(0, 0, 3));
     assert_eq!(
         table.remove(Instant::ZERO, from(0, 0, 0).id),
-        Removal::Removed { promoted }
+        RemoveResult::Removed { promoted }
     );
 }
 
 #[test]
-fn who_shows_up_all_the_time_is_not_safer_for_it() {
+fn frequent_activity_does_not_protect_a_contact() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
     for (bucket, n) in (0..4).flat_map(|bucket| (0..K).map(move |n| (bucket, n))) {
         let _ = table.answered(at(n), &of_bucket(bucket, n), None);
@@ -76,7 +76,7 @@ fn who_shows_up_all_the_time_is_not_safer_for_it() {
 }
 
 #[test]
-fn of_several_crowds_one_that_failed_makes_room_first_then_one_of_the_largest() {
+fn among_dense_regions_a_failed_contact_is_evicted_first_then_one_of_the_densest() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(8, 0));
     let region = |region: u64, n: u64| from(region, 0, n);
     for bucket in 1..4 {
@@ -88,11 +88,11 @@ fn of_several_crowds_one_that_failed_makes_room_first_then_one_of_the_largest() 
     for (n, of) in [0, 0, 0, 0, 1, 1, 1, 2].into_iter().enumerate() {
         assert_eq!(
             table.answered(at(n as u64), &region(of, n as u64), None),
-            Admission::Added
+            InsertResult::Added
         );
     }
-    assert_eq!(table.failed(Instant::ZERO, &region(1, 5)), Removal::Kept);
-    assert_eq!(table.failed(Instant::ZERO, &region(2, 7)), Removal::Kept);
+    assert_eq!(table.failed(Instant::ZERO, &region(1, 5)), RemoveResult::Kept);
+    assert_eq!(table.failed(Instant::ZERO, &region(2, 7)), RemoveResult::Kept);
     assert_eq!(table.answered(at(20), &region(3, 20), None), apart(&region(1, 5)));
     let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), Street(1));
     assert_eq!(table.answered(at(21), &odd(21), None), apart(&region(0, 3)));
@@ -100,20 +100,20 @@ fn of_several_crowds_one_that_failed_makes_room_first_then_one_of_the_largest() 
 }
 
 #[test]
-fn nobody_takes_the_place_of_who_stands_alone_however_fast() {
+fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
     let mut table = settled();
     assert_eq!(
         table.answered(at(10), &from(1, 0, 10), ms(500)),
         apart(&from(0, 0, 3))
     );
     // The slowest one is safe from others, but not from one of its own region.
-    let merit = Merit::Fast;
+    let reason = ReplaceReason::Faster;
     let out = from(0, 0, 2).id;
     assert_eq!(
         table.answered(at(11), &from(0, 0, 11), ms(1)),
-        Admission::Replaced { out, merit }
+        InsertResult::Replaced { out, reason }
     );
-    // Places taken for either merit stay open; the two of the others are not.
+    // Places taken for either reason stay open; the two of the others are not.
     assert_eq!(
         table.answered(at(12), &from(2, 0, 12), None),
         apart(&from(0, 0, 11))
@@ -122,12 +122,12 @@ fn nobody_takes_the_place_of_who_stands_alone_however_fast() {
     let out = from(1, 0, 10).id;
     assert_eq!(
         table.answered(at(13), &from(1, 0, 13), ms(1)),
-        Admission::Replaced { out, merit }
+        InsertResult::Replaced { out, reason }
     );
 }
 
 #[test]
-fn the_neighbourhood_and_its_surroundings_need_not_spread() {
+fn buckets_in_and_near_the_neighbourhood_need_not_spread() {
     let mut table = settled();
     for bucket in [2, 3] {
         assert!(waits(&table.answered(at(10), &from(1, bucket, 10), None)));
@@ -146,7 +146,7 @@ fn a_bucket_of_one_has_one_region() {
     for bucket in 0..4 {
         assert_eq!(
             table.answered(at(1), &of_bucket(bucket, 0), None),
-            Admission::Added
+            InsertResult::Added
         );
     }
     assert!(waits(&table.answered(at(2), &from(1, 0, 1), None)));
@@ -171,7 +171,7 @@ proptest! {
     }
 
     #[test]
-    fn while_nobody_leaves_a_region_that_has_somebody_keeps_somebody(
+    fn an_occupied_region_stays_occupied_while_no_contact_leaves(
         answers in prop::collection::vec((0..4u64, 0..2u32, 0..40u64, 1..50_000u64), 0..200),
     ) {
         let mut table = settled();

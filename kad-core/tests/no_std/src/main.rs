@@ -9,9 +9,10 @@ use core::alloc::{GlobalAlloc, Layout};
 use core::panic::PanicInfo;
 use core::sync::atomic::{AtomicUsize, Ordering};
 
+use kad_core::wire::{Codec, Scope};
 use kad_core::{
-    Command, Config, Contact, Input, Instant, Kademlia, Keypair, Now, Outbox, Output, QueryId, ReplyId,
-    Request, UnixTime,
+    Command, Config, Contact, Input, Instant, Kademlia, Keypair, NetworkId, Now, Outbox, Output, Parameters,
+    ReplyId, Request, Rules, UnixTime,
 };
 
 // The start-up code and memcpy; nothing else of it is used.
@@ -80,14 +81,7 @@ extern "C" fn main() -> i32 {
     let mut outbox = Outbox::new();
     let contacts = alloc::vec![Contact::new(peer, 2u32)];
     let command = Command::Bootstrap { contacts };
-    machine.handle(
-        now,
-        Input::Command {
-            query: QueryId(1),
-            command,
-        },
-        &mut outbox,
-    );
+    machine.query(now, command, &mut outbox);
     let asks = matches!(outbox.pop(), Some(Output::Request { to, .. }) if to.id == peer);
     let from = Contact::new(peer, 2);
     let (read_only, reply_to, request) = (true, ReplyId(1), Request::Ping);
@@ -95,6 +89,7 @@ extern "C" fn main() -> i32 {
         now,
         Input::Request {
             from,
+            authenticated: true,
             read_only,
             reply_to,
             request,
@@ -102,5 +97,9 @@ extern "C" fn main() -> i32 {
         &mut outbox,
     );
     let answers = matches!(outbox.pop(), Some(Output::Response { .. }));
-    i32::from(!(asks && answers && machine.poll_timeout().is_some()))
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("no std", &parameters), &parameters);
+    let frame = Codec::new(rules, Scope::Any).encode_request(now.unix, false, &Request::Ping);
+    let encodes = frame.is_ok_and(|frame| !frame.is_empty());
+    i32::from(!(asks && answers && encodes && machine.poll_timeout().is_some()))
 }

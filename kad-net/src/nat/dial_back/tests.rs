@@ -14,28 +14,28 @@ fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
-fn check(client: u64, observed: &str, address: &str) -> Event {
-    Event::Check {
-        request: 7,
-        client: id(client),
-        observed: ip(observed),
-        address: address.parse().unwrap(),
-        nonce: [9; 16],
-        bytes: CHECK_BYTES,
-    }
+fn check(
+    machine: &mut DialBack,
+    now: Instant,
+    client: u64,
+    observed: &str,
+    address: &str,
+) -> Result<NodeId, ReachRefusal> {
+    machine.check(
+        now,
+        id(client),
+        ip(observed),
+        address.parse().unwrap(),
+        CHECK_BYTES,
+    )
 }
 
-fn dial_back(helper: u64, address: SocketAddr) -> Event {
-    Event::DialBack {
-        request: 8,
-        helper: id(helper),
-        address,
-        nonce: [9; 16],
-        bytes: DIAL_BACK_BYTES,
-    }
+fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) -> Result<(), ReachRefusal> {
+    let nonce = [9; 16];
+    machine.dial_back(now, id(helper), Probe { to, nonce }, DIAL_BACK_BYTES)
 }
 
-fn one(machine: &mut DialBack, now: Instant, event: Event) -> Vec<Action> {
+fn one(machine: &mut DialBack, now: Instant, event: Event) -> Vec<Probe> {
     let mut out = Vec::new();
     machine.handle(now, event, &mut out);
     out
@@ -55,22 +55,16 @@ fn helper(targets: &[&str]) -> DialBack {
     helper
 }
 
-const fn refused(request: u64, why: Refusal) -> Action {
-    Action::Refuse { request, why }
-}
-
 /// Targets that a helper asks for a client on 8.8.8.8, in several requests from this hour on.
 fn asked(helper: &mut DialBack, hour: u64) -> Vec<NodeId> {
     let mut asked = Vec::new();
     for n in 0..MAX_PER_PEER as u64 {
         // The window of the rate limits is one minute.
         let now = at((hour * 60 + n) * 60_000);
-        for action in one(helper, now, check(1, "8.8.8.8", "8.8.8.8:4001")) {
-            match action {
-                Action::Pass { target, .. } if !asked.contains(&target) => asked.push(target),
-                Action::Pass { .. } => {}
-                other => assert_eq!(other, refused(7, Refusal::NoTarget)),
-            }
+        match check(helper, now, 1, "8.8.8.8", "8.8.8.8:4001") {
+            Ok(target) if !asked.contains(&target) => asked.push(target),
+            Ok(_) => {}
+            Err(why) => assert_eq!(why, ReachRefusal::NoTarget),
         }
     }
     asked.sort_unstable();
@@ -106,13 +100,10 @@ fn an_address_is_probed_from_alternating_subnets() {
     let mut elsewhere = 0;
     for seed in 0..40 {
         let mut helper = helper(&names);
-        helper.draws = Draws::new(&[seed; 32], "test");
+        helper.draws = KeyedRng::new(&[seed; 32], "test");
         let mut asked = Vec::new();
         for _ in 0..3 {
-            match one(&mut helper, at(0), check(1, "8.8.8.8", "8.8.8.8:4001"))[..] {
-                [Action::Pass { target, .. }] => asked.push(target),
-                ref other => panic!("{other:?}"),
-            }
+            asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
         }
         elsewhere += usize::from(asked[0] == id(109));
         assert!(
@@ -135,11 +126,7 @@ fn dialled_targets_are_preferred_over_callers() {
     one(&mut helper, at(0), caller);
     let mut asked = Vec::new();
     for _ in 0..3 {
-        if let [Action::Pass { target, .. }] =
-            one(&mut helper, at(0), check(1, "8.8.8.8", "8.8.8.8:4001"))[..]
-        {
-            asked.push(target);
-        }
+        asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
     }
     assert_eq!(asked[2], id(5), "{asked:?}");
 }
@@ -150,8 +137,7 @@ fn requests_are_spread_within_the_limits_of_targets() {
     let mut counts = std::collections::BTreeMap::new();
     for n in 0..MAX_PER_MINUTE as u64 {
         let client = format!("8.8.{n}.8");
-        let out = one(&mut helper, at(n), check(n, &client, &format!("{client}:4001")));
-        if let [Action::Pass { target, .. }] = out[..] {
+        if let Ok(target) = check(&mut helper, at(n), n, &client, &format!("{client}:4001")) {
             *counts.entry(target).or_insert(0) += 1;
         }
     }
@@ -167,10 +153,10 @@ fn after_moving_to_the_internet_private_addresses_are_refused() {
     }
     one(&mut helper, at(0), Event::WentPublic);
     assert_eq!(asked(&mut helper, 0), [id(101)]);
-    let private = dial_back(1, "192.168.1.9:4001".parse().unwrap());
+    let private = "192.168.1.9:4001".parse().unwrap();
     assert_eq!(
-        one(&mut helper, at(0), private),
-        [refused(8, Refusal::BadAddress)]
+        dial_back(&mut helper, at(0), 1, private),
+        Err(ReachRefusal::BadAddress)
     );
 }
 
@@ -183,81 +169,57 @@ fn a_client_can_request_probes_only_of_its_own_host() {
         ("192.168.0.1", "192.168.0.1:4001"),
     ] {
         assert_eq!(
-            one(&mut helper, at(0), check(1, observed, address)),
-            [refused(7, Refusal::BadAddress)]
+            check(&mut helper, at(0), 1, observed, address),
+            Err(ReachRefusal::BadAddress)
         );
     }
-    let out = one(&mut helper, at(0), check(1, "::ffff:8.8.8.8", "8.8.8.8:4001"));
-    assert!(matches!(out[..], [Action::Pass { .. }]));
+    assert!(check(&mut helper, at(0), 1, "::ffff:8.8.8.8", "8.8.8.8:4001").is_ok());
 }
 
 #[test]
 fn a_client_is_not_its_own_target() {
     let mut helper = helper(&["7.7.7.7"]);
     assert_eq!(
-        one(&mut helper, at(0), check(100, "8.8.8.8", "8.8.8.8:4001")),
-        [refused(7, Refusal::NoTarget)]
+        check(&mut helper, at(0), 100, "8.8.8.8", "8.8.8.8:4001"),
+        Err(ReachRefusal::NoTarget)
     );
 }
 
 #[test]
 fn requests_smaller_than_the_packets_they_cause_are_refused() {
     let mut helper = helper(&["7.7.7.7"]);
-    let Event::Check {
-        request,
-        client,
-        observed,
-        address,
-        nonce,
-        bytes,
-    } = check(1, "8.8.8.8", "8.8.8.8:4001")
-    else {
-        unreachable!("made above")
-    };
-    let small = Event::Check {
-        request,
-        client,
-        observed,
-        address,
-        nonce,
-        bytes: bytes - 1,
-    };
-    assert_eq!(one(&mut helper, at(0), small), [refused(7, Refusal::TooSmall)]);
-    let small = Event::DialBack {
-        request,
-        helper: client,
-        address,
-        nonce,
-        bytes: DIAL_BACK_BYTES - 1,
-    };
-    assert_eq!(one(&mut helper, at(0), small), [refused(7, Refusal::TooSmall)]);
+    let (client, to) = (id(1), "8.8.8.8:4001".parse().unwrap());
+    assert_eq!(
+        helper.check(at(0), client, ip("8.8.8.8"), to, CHECK_BYTES - 1),
+        Err(ReachRefusal::TooSmall)
+    );
+    let nonce = [9; 16];
+    assert_eq!(
+        helper.dial_back(at(0), client, Probe { to, nonce }, DIAL_BACK_BYTES - 1),
+        Err(ReachRefusal::TooSmall)
+    );
 }
 
 #[test]
 fn three_probes_are_sent_within_a_second() {
     let mut target = helper(&[]);
-    let address: SocketAddr = "8.8.8.8:4001".parse().unwrap();
-    let probe = Action::Probe {
-        to: address,
+    let probe = Probe {
+        to: "8.8.8.8:4001".parse().unwrap(),
         nonce: [9; 16],
     };
-    assert_eq!(
-        one(&mut target, at(5), dial_back(1, address)),
-        [Action::Accept { request: 8 }, probe]
-    );
+    assert_eq!(dial_back(&mut target, at(5), 1, probe.to), Ok(()));
     let mut sent = Vec::new();
     while let Some(due) = target.poll_timeout() {
         sent.push((due, one(&mut target, due, Event::Timeout)));
     }
-    assert_eq!(sent, [(at(305), vec![probe]), (at(905), vec![probe])]);
+    assert_eq!(sent, [5, 305, 905].map(|millis| (at(millis), vec![probe])));
 }
 
 #[test]
 fn requests_above_the_rate_limits_are_refused() {
     let mut helper = helper(&["7.7.7.7"]);
     let refusals = |machine: &mut DialBack, now: u64, client: u64| {
-        let out = one(machine, at(now), check(client, "8.8.8.8", "8.8.8.8:4001"));
-        out == [refused(7, Refusal::Busy)]
+        check(machine, at(now), client, "8.8.8.8", "8.8.8.8:4001") == Err(ReachRefusal::Busy)
     };
     assert_eq!(
         (0..20).filter(|_| refusals(&mut helper, 0, 1)).count(),
@@ -276,34 +238,19 @@ fn colluding_helpers_cannot_flood_a_host_or_subnet() {
     let mut target = helper(&[]);
     let mut probes = 0;
     for n in 0..200u64 {
-        let out = one(
-            &mut target,
-            at(n),
-            dial_back(n, ([8, 8, 8, 8], 2000 + n as u16).into()),
-        );
-        probes += out
-            .iter()
-            .filter(|action| matches!(action, Action::Accept { .. }))
-            .count();
+        let to = ([8, 8, 8, 8], 2000 + n as u16).into();
+        probes += usize::from(dial_back(&mut target, at(n), n, to).is_ok());
     }
     assert_eq!(probes, MAX_PER_HOST);
     for n in 0..200u64 {
-        let out = one(
-            &mut target,
-            at(n),
-            dial_back(n, ([8, 8, 8, n as u8], 4000).into()),
-        );
-        probes += out
-            .iter()
-            .filter(|action| matches!(action, Action::Accept { .. }))
-            .count();
+        let to = ([8, 8, 8, n as u8], 4000).into();
+        probes += usize::from(dial_back(&mut target, at(n), n, to).is_ok());
     }
     assert_eq!(probes, MAX_PER_SITE);
 }
 
 proptest! {
-    /// For any requests in any order: fewer bytes are sent than received, each request has one answer, and memory is
-    /// bounded.
+    /// For any requests in any order: fewer bytes are sent than received, and memory is bounded.
     #[test]
     fn no_more_bytes_are_sent_than_received(
         asks in prop::collection::vec((0u64..3000, 0u64..6, 0u8..6, any::<bool>(), 150usize..300), 0..300),
@@ -318,22 +265,18 @@ proptest! {
             }
             let host = [8, 8, 8, last];
             let address = SocketAddr::from((host, 4001));
-            let event = if as_helper {
-                Event::Check { request: 1, client: id(peer), observed: host.into(), address, nonce: [0; 16], bytes }
-            } else {
-                Event::DialBack { request: 1, helper: id(peer), address, nonce: [0; 16], bytes }
-            };
             came += bytes;
-            machine.handle(at(millis), event, &mut out);
-            let answers = out.iter().filter(|action| !matches!(action, Action::Probe { .. })).count();
-            prop_assert_eq!(answers, 1);
-            went += out.iter().map(|action| match action {
-                Action::Pass { .. } => DIAL_BACK_BYTES,
-                Action::Probe { .. } => PROBE_BYTES + HEADER_BYTES,
-                Action::Accept { .. } | Action::Refuse { .. } => 0,
-            }).sum::<usize>();
+            went += out.len() * (PROBE_BYTES + HEADER_BYTES);
+            if as_helper {
+                let target = machine.check(at(millis), id(peer), host.into(), address, bytes);
+                went += target.map_or(0, |_| DIAL_BACK_BYTES);
+            } else {
+                let probe = Probe { to: address, nonce: [0; 16] };
+                // A refused request causes no probe, which the count of bytes shows.
+                let _ = machine.dial_back(at(millis), id(peer), probe, bytes);
+            }
             prop_assert!(went <= came);
-            prop_assert!(machine.due.len() <= 2 * MAX_PER_MINUTE);
+            prop_assert!(machine.due.len() <= 3 * MAX_PER_MINUTE);
         }
     }
 }

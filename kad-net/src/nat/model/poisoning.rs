@@ -17,9 +17,9 @@ const MAX_UNINVITED: usize = 1_024;
 
 /// Senders of unsolicited packets to the host's own port, and when each record ends.
 #[derive(Debug)]
-pub(super) struct Uninvited(BTreeMap<SocketAddr, Instant>);
+pub(super) struct UnsolicitedSenders(BTreeMap<SocketAddr, Instant>);
 
-impl Uninvited {
+impl UnsolicitedSenders {
     pub(super) const fn new() -> Self {
         Self(BTreeMap::new())
     }

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-const HERE: Place = Place {
+const HERE: LocalSocket = LocalSocket {
     port: 4001,
     family: Family::V4,
 };
@@ -68,7 +68,7 @@ fn an_address_group_has_one_vote() {
     ];
     let votes = sybils.map(|observer| (observer, same));
     assert_eq!(cast(&mut observations, 0, &votes), []);
-    let place = Place {
+    let place = LocalSocket {
         family: Family::V6,
         ..HERE
     };
@@ -172,7 +172,7 @@ fn a_change_of_one_family_keeps_the_votes_of_the_other() {
         let observers = [format!("8.8.8.{n}"), format!("2001:db8:{n}::1")];
         cast(&mut observations, 0, &[(&observers[0], v4), (&observers[1], v6)]);
     }
-    let there = Place {
+    let there = LocalSocket {
         family: Family::V6,
         ..HERE
     };

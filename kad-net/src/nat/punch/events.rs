@@ -6,7 +6,6 @@ use kad_core::Duration;
 
 #[cfg(doc)]
 use super::{DIAL_RTT, Punch};
-use crate::nat::candidates::MAX_TARGETS;
 
 /// The side that dialled a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +45,6 @@ pub enum Event {
     },
     /// The addresses of this node changed. The coordinator informs the peer.
     NetworkChanged,
-    /// The addresses of the peer changed.
-    Targets([Option<SocketAddr>; MAX_TARGETS]),
     /// The time returned by [`Punch::poll_timeout`] has come.
     Timeout,
 }

@@ -40,7 +40,7 @@ fn each_pair_of_nats_behaves_like_linux_routers() {
 fn two_symmetric_nats_make_no_attempt() {
     assert_eq!(
         Pair::new([Sym, Sym], false, 1).err(),
-        Some(Hopeless::BothEndpointDependent)
+        Some(PunchImpossible::BothEndpointDependent)
     );
 }
 

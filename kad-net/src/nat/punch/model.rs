@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::*;
-use crate::nat::draws::Draws;
+use crate::nat::keyed_rng::KeyedRng;
 use crate::nat::model::{Kind, Nat, PORT};
 
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +58,7 @@ pub(super) struct Pair {
     pub(super) late_rounds: usize,
     /// Packet loss in percent.
     pub(super) loss: usize,
-    draws: Draws,
+    draws: KeyedRng,
     /// Time and sender of each punch.
     pub(super) punches: Vec<(Instant, usize)>,
     pub(super) missed: usize,
@@ -66,7 +66,7 @@ pub(super) struct Pair {
 
 impl Pair {
     /// The first node asks for rounds. `swap` gives it the higher id.
-    pub(super) fn new(kinds: [Kind; 2], swap: bool, seed: u8) -> Result<Self, Hopeless> {
+    pub(super) fn new(kinds: [Kind; 2], swap: bool, seed: u8) -> Result<Self, PunchImpossible> {
         let observer = SocketAddr::from(([203, 0, 113, 1], 4000));
         let mut nats = [
             Nat::new(kinds[0], Ipv4Addr::new(8, 8, 8, 1)),
@@ -108,7 +108,7 @@ impl Pair {
             late: Duration::ZERO,
             late_rounds: 1,
             loss: 0,
-            draws: Draws::new(&[seed; 32], "loss"),
+            draws: KeyedRng::new(&[seed; 32], "loss"),
             punches: Vec::new(),
             missed: 0,
         })

@@ -280,33 +280,12 @@ fn a_network_change_starts_a_new_round_at_once() {
 }
 
 #[test]
-fn new_addresses_of_the_peer_end_a_long_pause_but_not_the_silence() {
-    let mut attempt = Attempt::new(true, true);
-    for round in 0..3 {
-        attempt.feed(round * 40_000, go(0));
-        attempt.run(round * 40_000 + 39_999);
-    }
-    let over = 80_000 + 2500;
-    assert_eq!(attempt.0.poll_timeout(), Some(at(over + 600_000)));
-    let other = Event::Targets([Some(socket("8.8.4.4:4001")), None, None, None]);
-    assert_eq!(attempt.feed(over + 1000, other), []);
-    assert_eq!(attempt.0.poll_timeout(), Some(at(over + 35_000)));
-    attempt.run(over + 35_000);
-    attempt.feed(over + 35_100, go(0));
-    let to = socket("8.8.4.4:4001");
-    assert_eq!(
-        attempt.run(over + 35_100),
-        [(over + 35_100, Action::Punch { to })]
-    );
-}
-
-#[test]
 fn an_attempt_needs_a_target() {
     let empty = Setup {
         targets: vec![],
         ..setup(true, true)
     };
-    assert_eq!(Punch::new(empty, at(0)).err(), Some(Hopeless::NoTarget));
+    assert_eq!(Punch::new(empty, at(0)).err(), Some(PunchImpossible::NoTarget));
     let many = Setup {
         targets: vec![socket(X); 50],
         ..setup(true, true)
@@ -324,7 +303,6 @@ fn event() -> impl Strategy<Value = Event> {
         by.clone().prop_map(|by| Event::Connected { by }),
         by.prop_map(|by| Event::Closed { by }),
         Just(Event::NetworkChanged),
-        Just(Event::Targets([Some(socket("8.8.8.8:5")), None, None, None])),
         Just(Event::Timeout),
     ]
 }

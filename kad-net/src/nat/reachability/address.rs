@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use super::Prospect;
+use super::ProbeProgress;
 use super::grouping::{ENOUGH, Grouping};
-use crate::nat::draws::Draws;
+use crate::nat::keyed_rng::KeyedRng;
 
 /// Distinct proofs that are kept, from four subnets through two helpers each. The oldest one is dropped.
 const MAX_PROOFS: usize = 8;
@@ -63,7 +63,7 @@ struct Check {
 
 /// An address under test.
 #[derive(Debug)]
-pub(super) struct Proving {
+pub(super) struct AddressCheck {
     pub(super) address: SocketAddr,
     state: State,
     /// Addresses of helper and target, oldest first.
@@ -83,7 +83,7 @@ pub(super) struct Proving {
     avoid: Option<NodeId>,
 }
 
-impl Proving {
+impl AddressCheck {
     pub(super) const fn new(address: SocketAddr, now: Instant) -> Self {
         Self {
             address,
@@ -188,29 +188,29 @@ impl Proving {
 
     /// The check was refused. Returns the helper. While the address is unproven, another helper is asked at once: a
     /// joining node waits for the result.
-    pub(super) fn give_up(&mut self, now: Instant, draws: &mut Draws) -> Option<NodeId> {
+    pub(super) fn give_up(&mut self, now: Instant, draws: &mut KeyedRng) -> Option<NodeId> {
         let check = self.check.take()?;
         self.arm(now, if self.is_reachable() { LATER } else { AT_ONCE }, draws);
         Some(check.helper)
     }
 
     /// What a joining node can expect of this address.
-    pub(super) fn prospect(&self, now: Instant) -> Prospect {
+    pub(super) fn probe_progress(&self, now: Instant) -> ProbeProgress {
         let goes_on = self.is_checking() || !self.waits && self.due <= now + SOON;
         match self.state {
-            State::Reachable { .. } => Prospect::Heard,
-            State::Unproven if goes_on && !self.proofs.is_empty() => Prospect::Heard,
-            State::Unproven if goes_on && self.silences.is_empty() => Prospect::Asked,
-            State::Unproven if !self.silences.is_empty() => Prospect::Silent,
-            State::Unproven if !self.proofs.is_empty() => Prospect::TooFew,
-            State::Unproven => Prospect::Unclear,
-            State::Unreachable => Prospect::Silent,
+            State::Reachable { .. } => ProbeProgress::Heard,
+            State::Unproven if goes_on && !self.proofs.is_empty() => ProbeProgress::Heard,
+            State::Unproven if goes_on && self.silences.is_empty() => ProbeProgress::Asked,
+            State::Unproven if !self.silences.is_empty() => ProbeProgress::Silent,
+            State::Unproven if !self.proofs.is_empty() => ProbeProgress::TooFew,
+            State::Unproven => ProbeProgress::Unclear,
+            State::Unreachable => ProbeProgress::Silent,
         }
     }
 
     /// The probe came from a contacted host. It does not count as a try, and another helper may choose another
     /// target. A proven address without missing probes waits for its next regular check.
-    pub(super) fn void(&mut self, now: Instant, draws: &mut Draws) {
+    pub(super) fn void(&mut self, now: Instant, draws: &mut KeyedRng) {
         let Some(check) = self.check.take() else {
             return;
         };
@@ -222,7 +222,7 @@ impl Proving {
     }
 
     /// The next check is soon, unless several in a row added nothing: then only another helper can.
-    fn heard_nothing_new(&mut self, now: Instant, draws: &mut Draws) {
+    fn heard_nothing_new(&mut self, now: Instant, draws: &mut KeyedRng) {
         self.void = self.void.saturating_add(1);
         let doubled = self.void.saturating_sub(FEW_VOID).min(8);
         let pause = (AT_ONCE * (1 << doubled)).min(LONGEST_VOID);
@@ -235,7 +235,7 @@ impl Proving {
         now: Instant,
         from: IpAddr,
         grouping: Grouping,
-        draws: &mut Draws,
+        draws: &mut KeyedRng,
     ) -> Option<Change> {
         let check = self.check.take()?;
         self.add(now, (check.at, from), grouping, draws)
@@ -247,7 +247,7 @@ impl Proving {
         now: Instant,
         from: IpAddr,
         grouping: Grouping,
-        draws: &mut Draws,
+        draws: &mut KeyedRng,
     ) -> Option<Change> {
         let (check, due) = (self.check.take(), self.due);
         let change = self.add(now, (from, from), grouping, draws);
@@ -262,7 +262,7 @@ impl Proving {
         now: Instant,
         proof: (IpAddr, IpAddr),
         grouping: Grouping,
-        draws: &mut Draws,
+        draws: &mut KeyedRng,
     ) -> Option<Change> {
         self.silences.clear();
         self.avoid = None;
@@ -299,7 +299,7 @@ impl Proving {
         &mut self,
         now: Instant,
         grouping: Grouping,
-        draws: &mut Draws,
+        draws: &mut KeyedRng,
     ) -> (Option<Change>, Option<NodeId>) {
         let Some(check) = self.check.take() else {
             return (None, None);
@@ -334,7 +334,7 @@ impl Proving {
     }
 
     /// Schedules the next check: after `soon` while the result is open, for a limited number of tries.
-    fn arm(&mut self, now: Instant, soon: Duration, draws: &mut Draws) {
+    fn arm(&mut self, now: Instant, soon: Duration, draws: &mut KeyedRng) {
         let undecided = match self.state {
             State::Unproven => true,
             State::Reachable { .. } => !self.silences.is_empty(),

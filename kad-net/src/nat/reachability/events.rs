@@ -41,14 +41,14 @@ pub enum Event {
         /// The nonce that it carried.
         nonce: [u8; 16],
         /// Whether this node has sent nothing to that host for at least ten minutes.
-        stranger: bool,
+        is_unsolicited: bool,
     },
     /// A peer connected to this node, directly and without hole punching.
     Called {
         /// Its source address.
         from: SocketAddr,
         /// Whether this node had sent nothing to that host for at least ten minutes before.
-        stranger: bool,
+        is_unsolicited: bool,
     },
     /// This node has connected to a peer. The first peer in the internet ends the assumption that the node is in a
     /// private network, and with it the presumed reachability.
@@ -66,7 +66,7 @@ pub enum Event {
 
 /// What a joining node can expect of the reachability checks, in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub enum Prospect {
+pub enum ProbeProgress {
     /// No helper is available, or none that can add information. Further helpers might.
     #[default]
     Unclear,

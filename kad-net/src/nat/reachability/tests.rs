@@ -84,17 +84,17 @@ impl Node {
     }
 
     fn probe(&mut self, from: SocketAddr, nonce: [u8; 16]) -> Vec<Action> {
-        let stranger = !self.contacted.contains(self.now, from.ip());
+        let is_unsolicited = !self.contacted.contains(self.now, from.ip());
         self.feed(Event::Probed {
             from,
             nonce,
-            stranger,
+            is_unsolicited,
         })
     }
 
     fn call(&mut self, from: SocketAddr) -> Vec<Action> {
-        let stranger = !self.contacted.contains(self.now, from.ip());
-        self.feed(Event::Called { from, stranger })
+        let is_unsolicited = !self.contacted.contains(self.now, from.ip());
+        self.feed(Event::Called { from, is_unsolicited })
     }
 
     /// Runs until then in a network that answers at once.

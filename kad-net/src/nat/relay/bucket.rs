@@ -1,8 +1,8 @@
-//! A token bucket: so many bytes in a second, and as many at once.
+//! A token bucket: a rate in bytes per second, and a burst of one second.
 
 use kad_core::Instant;
 
-/// Bytes are counted in millionths, so that no time is lost to rounding, however often it is asked.
+/// Counts millionths of bytes, so that frequent calls lose nothing by rounding.
 #[derive(Debug)]
 pub(super) struct Bucket {
     rate: u64,
@@ -13,7 +13,7 @@ pub(super) struct Bucket {
 const MILLION: u64 = 1_000_000;
 
 impl Bucket {
-    /// Full; it fills by `rate` bytes in a second, and holds as many.
+    /// A full bucket for `rate` bytes per second.
     pub(super) const fn new(rate: u64, now: Instant) -> Self {
         Self {
             rate,
@@ -34,7 +34,7 @@ impl Bucket {
         self.level_at(now) >= bytes.saturating_mul(MILLION)
     }
 
-    /// What was asked for before.
+    /// Takes bytes for which [`has`](Self::has) was true.
     pub(super) fn take(&mut self, now: Instant, bytes: u64) {
         self.level = self.level_at(now).saturating_sub(bytes.saturating_mul(MILLION));
         self.at = self.at.max(now);

@@ -1,32 +1,31 @@
-//! How much a node relays for others.
+//! Limits on relaying.
 
 use kad_core::Duration;
 
-/// How much a node relays for others. Numbers as of libp2p's circuit relay v2, but sessions of 8 MiB and a quarter of
-/// an hour in place of 128 KiB and two minutes, so that somebody can work through one, and rates, which it does not
-/// limit.
+/// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but sessions of 8 MiB and 15 minutes instead
+/// of 128 KiB and two minutes, so that people can work through one. libp2p has no limits on rates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayConfig {
     /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the most gives one up.
     pub reservations: usize,
-    /// How long a place is kept before it has to be renewed.
+    /// Lifetime of a reservation, within which it has to be renewed.
     pub reservation: Duration,
-    /// Sessions at a time. Full: the address group that opened the most loses its oldest.
+    /// Concurrent sessions. Full: the address group that opened the most loses the one that was idle longest.
     pub sessions: usize,
-    /// Of them that one peer has opened to one other.
+    /// Of these, sessions that one peer has opened to one other.
     pub sessions_per_pair: usize,
-    /// Of them that one peer has opened.
+    /// Of these, sessions that one peer has opened.
     pub sessions_per_opener: usize,
-    /// Of them that were opened to one peer: more than one or two others may have, so that these cannot lock it.
+    /// Of these, sessions to one peer. Full: as for all sessions.
     pub sessions_per_target: usize,
-    /// How long a session lasts at most; whoever needs it longer opens another one.
+    /// Longest duration of a session. After that, peers open another one.
     pub session: Duration,
     /// Bytes of one session in each direction.
     pub session_bytes: u64,
-    /// Bytes of one session in a second, both directions together.
+    /// Bytes per second of one session, in both directions together.
     pub session_rate: u64,
-    /// Bytes of all sessions in a second: a quarter of what they could have together, some 4 Mbit/s.
+    /// Bytes per second of all sessions together: 4 Mbit/s, a quarter of the sum of their limits.
     pub rate: u64,
 }
 

@@ -1,4 +1,4 @@
-//! What happens to a relay, and what it wants done.
+//! Inputs and outputs of [`Relay`].
 
 use std::net::SocketAddr;
 
@@ -8,135 +8,135 @@ use super::SessionId;
 #[cfg(doc)]
 use super::{Relay, RelayConfig};
 
-/// What happens to a relay.
+/// Inputs of [`Relay`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// A peer asks for a place, or for its place to be kept. Owes it one [`Action::Reserved`] or [`Action::Refused`].
+    /// A peer requests or renews a reservation. One [`Action::Reserved`] or [`Action::Refused`] answers it.
     Reserve {
-        /// Who; proven.
+        /// The authenticated peer.
         peer: NodeId,
-        /// Where its connection comes from.
+        /// The address of its connection.
         leg: SocketAddr,
-        /// Whether that connection is itself relayed by somebody.
+        /// Whether that connection runs through a relay.
         relayed: bool,
     },
-    /// A peer wants its place no more. The sessions that run go on.
+    /// A peer gives up its reservation. Its sessions continue.
     Release {
-        /// Who.
+        /// The peer.
         peer: NodeId,
     },
-    /// A peer asks for a session with one that has a place. Owes it one [`Action::Opened`] or [`Action::Refused`].
+    /// A peer opens a session to one with a reservation. One [`Action::Opened`] or [`Action::Refused`] answers it.
     Open {
-        /// Who; proven.
+        /// The authenticated peer.
         peer: NodeId,
-        /// Where its connection comes from.
+        /// The address of its connection.
         leg: SocketAddr,
-        /// Whether that connection is itself relayed by somebody.
+        /// Whether that connection runs through a relay.
         relayed: bool,
-        /// With whom.
+        /// The peer with the reservation.
         to: NodeId,
     },
-    /// One of the two ends it, over its own connection.
+    /// One end closes a session.
     Close {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// Who.
+        /// The peer.
         peer: NodeId,
     },
-    /// The connection of a peer may have another address than before; it has proven this one.
+    /// A peer may have another address than before, which it has proven.
     Moved {
-        /// Who.
+        /// The peer.
         peer: NodeId,
         /// The new address.
         leg: SocketAddr,
     },
-    /// The connection of a peer is gone.
+    /// The connection of a peer is closed.
     Gone {
-        /// Who.
+        /// The peer.
         peer: NodeId,
     },
-    /// The time that [`Relay::poll_timeout`] told has come.
+    /// The time returned by [`Relay::poll_timeout`] has come.
     Timeout,
 }
 
-/// What a relay wants done.
+/// Outputs of [`Relay`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Tell a peer that it has a place.
+    /// Tell a peer that it has a reservation.
     Reserved {
-        /// Whom.
+        /// The peer.
         peer: NodeId,
-        /// For how long.
+        /// Its lifetime.
         lifetime: Duration,
     },
-    /// Tell a peer that it does not get what it asked for.
+    /// Refuse a request.
     Refused {
-        /// Whom.
+        /// The peer.
         peer: NodeId,
-        /// Why not.
+        /// The reason.
         why: Refusal,
     },
-    /// Tell both that they have a session, and its limits ([`RelayConfig`]).
+    /// Tell both ends of their session and its limits ([`RelayConfig`]).
     Opened {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// Who asked.
+        /// The peer that opened it.
         from: NodeId,
-        /// With whom.
+        /// The peer with the reservation.
         to: NodeId,
     },
-    /// Tell both that it is over, as far as they are still connected.
+    /// Tell both ends that their session is closed, if they are still connected.
     Closed {
-        /// Which.
+        /// The session.
         session: SessionId,
-        /// Who it was between.
+        /// Its ends.
         between: [NodeId; 2],
-        /// Why.
+        /// The reason.
         why: End,
     },
 }
 
-/// Why a peer does not get a place or a session.
+/// Why a peer gets no reservation or session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// All places are taken, and no address group has more than this peer's would; or the peer has its share.
+    /// All are taken, and no address group has more than that of this peer would have; or the peer has its share.
     Full,
-    /// It comes through another relay: chains would make one datagram into several.
+    /// The peer is connected through a relay. Chains would turn one datagram into several.
     Relayed,
-    /// Whom it wants has no place here.
+    /// The other peer has no reservation here.
     NoReservation,
-    /// It wants a session with itself, or both ends would have one address.
+    /// Both ends would be the same node, or have the same address.
     Same,
-    /// It has opened too many in the last minute, or too many were opened to whom it wants.
-    TooOften,
+    /// Too many sessions were opened within a minute, by this peer or to the other one.
+    RateLimited,
 }
 
-/// Why a session is over.
+/// Why a session is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum End {
-    /// One of the two said so.
+    /// One end has closed it.
     Closed,
-    /// One of the two is gone, or has no place any more.
+    /// One end is disconnected.
     Gone,
-    /// Its time is over.
+    /// It has reached its limit of time.
     Time,
-    /// Its bytes are used up.
+    /// It has reached its limit of bytes.
     Bytes,
-    /// All sessions were taken, and it gave way to one of an address group that had fewer.
+    /// All sessions were taken, and one of an address group with fewer replaced it.
     Displaced,
 }
 
 /// What to do with a datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Send it to this address, once.
+    /// Send it once to this address.
     Forward {
-        /// The other leg.
+        /// The address of the other end.
         to: SocketAddr,
     },
-    /// Forget it, and tell nobody.
+    /// Drop it without an answer.
     Drop(Reason),
 }
 
@@ -144,13 +144,13 @@ pub enum Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
-    /// There is no such session.
+    /// The session does not exist.
     NoSession,
-    /// It comes from neither leg.
+    /// It comes from neither end.
     Stranger,
-    /// It is empty, or larger than what is forwarded.
+    /// It is empty or too large.
     Size,
-    /// The session has used up its bytes or its time.
+    /// The session has reached its limit of time or bytes.
     Spent,
     /// The session sends too fast.
     SessionRate,

@@ -13,7 +13,7 @@ fn id(n: u64) -> NodeId {
     NodeId::from_limbs([n, 0, 0, 0])
 }
 
-/// Everybody is on a site of their own.
+/// Each peer is in its own address group.
 fn leg(n: u64) -> SocketAddr {
     SocketAddr::from(([20 + (n / 256) as u8, n as u8, 0, 1], 4001))
 }
@@ -57,7 +57,7 @@ fn refusal(out: &[Action]) -> Option<Refusal> {
 }
 
 #[test]
-fn datagrams_go_between_the_two_legs_of_a_session_and_nowhere_else() {
+fn datagrams_go_between_the_two_ends_of_a_session_and_nowhere_else() {
     let mut relay = relay(RelayConfig::default());
     assert!(matches!(
         tell(&mut relay, 0, reserve(id(1), leg(1)))[..],
@@ -72,10 +72,10 @@ fn datagrams_go_between_the_two_legs_of_a_session_and_nowhere_else() {
         relay.forward(at(1), session, leg(1), 1200),
         Verdict::Forward { to: leg(2) }
     );
-    let stranger = Verdict::Drop(Reason::Stranger);
-    assert_eq!(relay.forward(at(1), session, leg(3), 1200), stranger);
+    let dropped = Verdict::Drop(Reason::Stranger);
+    assert_eq!(relay.forward(at(1), session, leg(3), 1200), dropped);
     let other_port = SocketAddr::new(leg(2).ip(), 4002);
-    assert_eq!(relay.forward(at(1), session, other_port, 1200), stranger);
+    assert_eq!(relay.forward(at(1), session, other_port, 1200), dropped);
     assert_eq!(
         relay.forward(at(1), SessionId(7), leg(2), 1200),
         Verdict::Drop(Reason::NoSession)
@@ -97,7 +97,7 @@ fn datagrams_go_between_the_two_legs_of_a_session_and_nowhere_else() {
 }
 
 #[test]
-fn a_leg_moves_only_with_the_connection_of_its_peer() {
+fn a_session_end_moves_only_with_the_connection_of_its_peer() {
     let mut relay = relay(RelayConfig::default());
     tell(&mut relay, 0, reserve(id(1), leg(1)));
     let session = open(&mut relay, 0, 2, 1);
@@ -165,7 +165,7 @@ fn a_peer_that_asks_over_a_new_connection_has_moved() {
 }
 
 #[test]
-fn nobody_is_forwarded_to_who_did_not_ask_for_it() {
+fn nothing_is_forwarded_to_a_peer_that_did_not_ask_for_it() {
     let mut relay = relay(RelayConfig::default());
     assert_eq!(
         refusal(&tell(&mut relay, 0, opens(2, 1))),
@@ -202,7 +202,7 @@ fn relays_are_not_chained() {
 }
 
 #[test]
-fn a_few_hosts_that_hold_all_places_give_one_up_to_a_newcomer() {
+fn a_few_hosts_that_hold_all_reservations_give_one_up_to_a_newcomer() {
     let got =
         |relay: &mut Relay, n: u64, leg: SocketAddr| refusal(&tell(relay, 0, reserve(id(n), leg))).is_none();
     let mut relay = relay(RelayConfig::default());
@@ -212,7 +212,7 @@ fn a_few_hosts_that_hold_all_places_give_one_up_to_a_newcomer() {
     assert!(got(&mut relay, 0, greedy(0)), "a renewal needs no new place");
     assert_eq!((1000..1100).filter(|&n| got(&mut relay, n, leg(n))).count(), 100);
     assert!(
-        (1000..1100).all(|n| relay.has_place(id(n))),
+        (1000..1100).all(|n| relay.has_reservation(id(n))),
         "only the greedy give way"
     );
     assert!(!got(&mut relay, 200, greedy(200)), "they get none back");
@@ -236,10 +236,10 @@ fn one_peer_gets_a_part_of_the_sessions() {
         2,
         "one that calls one other"
     );
-    // One called twice already.
+    // Six slots are free, and the peer that has two loses one.
     assert_eq!(
         (200..230).filter(|&n| opened(opens(n, 10))).count(),
-        6,
+        7,
         "a hog that is called"
     );
     assert!(opened(opens(10, 11)), "which may still call others");
@@ -276,7 +276,7 @@ fn a_few_hosts_that_hold_all_sessions_lose_the_oldest_to_a_newcomer() {
 }
 
 #[test]
-fn a_node_with_no_places_relays_for_nobody() {
+fn a_node_that_allows_no_reservations_relays_nothing() {
     let mut relay = relay(RelayConfig {
         reservations: 0,
         ..RelayConfig::default()
@@ -405,7 +405,7 @@ fn a_session_sends_no_faster_than_it_may_and_others_do_not_suffer() {
 fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
     let mut relay = relay(RelayConfig::default());
     tell(&mut relay, 0, reserve(id(1), leg(1)));
-    // Opened and closed as fast as it goes: how many one peer, and how many in all, may have of somebody in a minute.
+    // Opens and closes sessions at full speed, to test the limits per minute on one target: per caller and in total.
     let mut storm = |millis: u64, from: std::ops::Range<u64>| {
         let mut opened = 0;
         for peer in from {
@@ -416,7 +416,7 @@ fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
                         let peer = id(peer);
                         tell(&mut relay, millis, Event::Close { session, peer });
                     }
-                    ref other => assert_eq!(refusal(other), Some(Refusal::TooOften)),
+                    ref other => assert_eq!(refusal(other), Some(Refusal::RateLimited)),
                 }
             }
         }
@@ -429,12 +429,12 @@ fn sessions_that_are_opened_and_closed_at_once_are_soon_refused() {
 }
 
 #[test]
-fn a_relay_knows_who_has_something_here() {
+fn a_relay_knows_which_peers_have_a_reservation_or_session() {
     let mut relay = relay(RelayConfig::default());
     tell(&mut relay, 0, reserve(id(1), leg(1)));
-    assert!(relay.has_place(id(1)) && relay.knows(id(1)) && !relay.knows(id(2)));
+    assert!(relay.has_reservation(id(1)) && relay.knows(id(1)) && !relay.knows(id(2)));
     let session = open(&mut relay, 0, 2, 1);
-    assert!(!relay.has_place(id(2)) && relay.knows(id(2)));
+    assert!(!relay.has_reservation(id(2)) && relay.knows(id(2)));
     assert_eq!(relay.between(session), Some([id(2), id(1)]));
     let peer = id(2);
     tell(&mut relay, 0, Event::Close { session, peer });
@@ -443,12 +443,12 @@ fn a_relay_knows_who_has_something_here() {
 }
 
 #[test]
-fn who_gives_its_place_up_keeps_the_sessions_that_run() {
+fn releasing_a_reservation_keeps_running_sessions() {
     let mut relay = relay(RelayConfig::default());
     tell(&mut relay, 0, reserve(id(1), leg(1)));
     let session = open(&mut relay, 0, 2, 1);
     assert_eq!(tell(&mut relay, 1, Event::Release { peer: id(1) }), []);
-    assert!(!relay.has_place(id(1)) && relay.knows(id(1)) && relay.knows(id(2)));
+    assert!(!relay.has_reservation(id(1)) && relay.knows(id(1)) && relay.knows(id(2)));
     for (from, to) in [(2, 1), (1, 2)] {
         let verdict = relay.forward(at(2), session, leg(from), 1200);
         assert_eq!(verdict, Verdict::Forward { to: leg(to) });
@@ -468,4 +468,27 @@ fn who_gives_its_place_up_keeps_the_sessions_that_run() {
         matches!(gone[..], [Action::Closed { why: End::Gone, .. }]),
         "{gone:?}"
     );
+}
+
+#[test]
+fn one_host_with_many_ids_does_not_keep_others_from_a_peer() {
+    for closes_at_once in [false, true] {
+        let mut relay = relay(RelayConfig::default());
+        tell(&mut relay, 0, reserve(id(1), leg(1)));
+        for peer in (100..400).map(id) {
+            let open = Event::Open {
+                peer,
+                leg: leg(66),
+                relayed: false,
+                to: id(1),
+            };
+            if let [Action::Opened { session, .. }] = tell(&mut relay, 1, open)[..]
+                && closes_at_once
+            {
+                tell(&mut relay, 1, Event::Close { session, peer });
+            }
+        }
+        let answer = tell(&mut relay, 2, opens(2, 1));
+        assert!(matches!(answer[..], [.., Action::Opened { .. }]), "{answer:?}");
+    }
 }

@@ -15,7 +15,8 @@ fn id(n: u64) -> NodeId {
 fn known(n: u64, site: u8, millis: u64) -> Event {
     Event::RelayKnown {
         relay: id(n),
-        ip: [20, site, 0, n as u8].into(),
+        at: ([20, site, 0, n as u8], 4001).into(),
+        also: None,
         rtt: Duration::from_millis(millis),
     }
 }
@@ -78,7 +79,8 @@ const fn reserve(relay: NodeId) -> Action {
 fn a_node_reserves_in_both_ip_families() {
     let six = |n: u64| Event::RelayKnown {
         relay: id(n),
-        ip: std::net::Ipv6Addr::from([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1]).into(),
+        at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
+        also: None,
         rtt: Duration::from_millis(100 * n),
     };
     let mut node = Node::new();
@@ -106,7 +108,7 @@ fn a_node_reserves_in_both_ip_families() {
     let mut settled = Node::settled();
     assert_eq!(
         settled.feed(six(6)),
-        [Action::Release { relay: id(3) }, reserve(id(6)), Action::Changed]
+        [Action::Release { relay: id(3) }, reserve(id(6))]
     );
     // It refuses, so the next relay takes its place.
     assert_eq!(settled.feed(Event::Refused { relay: id(6) }), [reserve(id(4))]);
@@ -116,7 +118,8 @@ fn a_node_reserves_in_both_ip_families() {
 fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
     let six = |n: u64| Event::RelayKnown {
         relay: id(n),
-        ip: std::net::Ipv6Addr::from([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1]).into(),
+        at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
+        also: None,
         rtt: Duration::from_millis(10),
     };
     let mut node = Node::new();
@@ -148,7 +151,7 @@ fn the_nearest_relays_in_three_subnets_are_asked() {
     }
     let out = node.feed(Event::Needed(true));
     assert_eq!(out, [reserve(id(1)), reserve(id(5)), reserve(id(3))]);
-    assert_eq!(node.grant(5), [Action::Changed]);
+    assert_eq!(node.grant(5), []);
     assert_eq!(node.held(), [5]);
 }
 
@@ -259,17 +262,14 @@ fn reservations_are_renewed_at_half_of_their_lifetime() {
 #[test]
 fn a_lost_refusing_or_silent_relay_is_replaced() {
     let mut node = Node::settled();
-    assert_eq!(
-        node.feed(Event::RelayGone { relay: id(1) }),
-        [reserve(id(4)), Action::Changed]
-    );
+    assert_eq!(node.feed(Event::RelayGone { relay: id(1) }), [reserve(id(4))]);
     assert_eq!(node.feed(Event::Refused { relay: id(4) }), [reserve(id(5))]);
     assert_eq!(node.held(), [2, 3]);
     assert_eq!(node.wait(), [], "the last relay is silent");
     assert_eq!(node.1, at(10));
     assert_eq!(node.wait(), [reserve(id(4))], "asked again after the backoff");
     assert_eq!(node.1, at(600));
-    assert_eq!(node.grant(4), [Action::Changed]);
+    assert_eq!(node.grant(4), []);
     assert_eq!(node.held(), [2, 3, 4]);
 }
 
@@ -281,10 +281,8 @@ fn a_refused_renewal_ends_the_reservation() {
         node.grant(3);
     }
     let out = node.feed(Event::Refused { relay: id(2) });
-    assert!(
-        out.contains(&Action::Changed) && out.contains(&reserve(id(4))),
-        "{out:?}"
-    );
+    assert!(out.contains(&reserve(id(4))), "{out:?}");
+    assert_eq!(node.held(), [1, 3]);
 }
 
 #[test]
@@ -302,7 +300,6 @@ fn a_clearly_nearer_relay_takes_over_at_renewal() {
                         lifetime: HOUR,
                     });
                 }
-                Action::Changed => {}
             }
         }
     }
@@ -315,8 +312,8 @@ fn a_server_releases_its_reservations() {
     let mut node = Node::settled();
     let out = node.feed(Event::Needed(false));
     let released = [1, 2, 3].map(|n| Action::Release { relay: id(n) });
-    assert_eq!(out[..3], released);
-    assert_eq!(out[3..], [Action::Changed]);
+    assert_eq!(out, released);
+    assert_eq!(node.held(), []);
     assert_eq!(node.0.poll_timeout(), None);
     assert_eq!(
         node.grant(1),
@@ -396,18 +393,16 @@ proptest! {
             }
             node.1 = until;
             // A relay that moves to another subnet may break the rule until its renewal.
-            if let Event::RelayKnown { relay, ip, .. } = event
-                && node.0.relays.iter().any(|known| known.id == relay && known.site != site(ip, Scope::Global))
+            if let Event::RelayKnown { relay, at, .. } = event
+                && node.0.relays.iter().any(|known| known.id == relay && known.site != site(at.ip(), Scope::Global))
             {
                 continue;
             }
             if let Event::Needed(now) = event {
                 needed = now;
             }
-            let before = node.0.held_ids();
             let out = node.feed(event);
-            prop_assert_eq!(out.contains(&Action::Changed), before != node.0.held_ids());
-            prop_assert!(out.len() <= 2 * MAX_RESERVED + 1);
+            prop_assert!(out.len() <= 2 * MAX_RESERVED);
             let taken: Vec<_> = node.0.taken().map(|relay| relay.site).collect();
             prop_assert!(taken.len() <= MAX_RESERVED);
             prop_assert!((1..taken.len()).all(|n| !taken[..n].contains(&taken[n])));

@@ -8,14 +8,14 @@ use std::net::IpAddr;
 
 use proptest::prelude::*;
 
-use super::super::draws::Draws;
-use super::super::reachability::Prospect;
+use super::super::keyed_rng::KeyedRng;
+use super::super::reachability::ProbeProgress;
 use super::*;
 
 /// Nodes that start at the same time.
 const NEWCOMERS: usize = 13;
 
-/// As in `kad-node/src/join/proof.rs`.
+/// As in `kad-node/src/connectivity/join/proof.rs`.
 const BOOTSTRAP: usize = 4;
 const BEGIN_WITH: usize = 2;
 const MET_BEFORE: usize = 4;
@@ -70,7 +70,7 @@ struct Simulation {
 
 impl Simulation {
     fn new(count: usize, per_site: usize, seed: u8) -> Self {
-        let mut draws = Draws::new(&[seed; 32], "simultaneous joins");
+        let mut draws = KeyedRng::new(&[seed; 32], "simultaneous joins");
         let mut pick = |of: usize| draws.pick(of).expect("the bound is positive");
         let mut servers = Vec::new();
         for n in 0..count {
@@ -148,66 +148,51 @@ impl Simulation {
     }
 
     fn check(&mut self, node: usize, helper: usize, address: SocketAddr, nonce: [u8; 16]) {
+        let now = self.now;
         let newcomer = &mut self.newcomers[node];
         let to = socket(helper, self.per_site);
         newcomer.contacted.note(self.now, to.ip());
         let Some(source) = newcomer.nat.send(self.now, to) else {
             return;
         };
-        let check = dial_back::Event::Check {
-            request: 0,
-            client: NodeId::from_limbs([0, node as u64 + 1, 0, 0]),
-            observed: source.ip(),
-            address,
-            nonce,
-            bytes: CHECK_BYTES,
-        };
-        let mut out = Vec::new();
-        if !self.useless[helper] {
-            self.servers[helper].handle(self.now, check, &mut out);
-        }
+        let client = NodeId::from_limbs([0, node as u64 + 1, 0, 0]);
         let mut passed_on = false;
-        if let Some(&dial_back::Action::Pass { target, .. }) = out.first() {
-            let event = dial_back::Event::DialBack {
-                request: 0,
-                helper: server_id(helper),
-                address,
-                nonce,
-                bytes: DIAL_BACK_BYTES,
-            };
-            passed_on = self.serve(number(target), event);
-            if self.useless[number(target)] {
+        if !self.useless[helper]
+            && let Ok(target) = self.servers[helper].check(now, client, source.ip(), address, CHECK_BYTES)
+        {
+            let n = number(target);
+            if self.useless[n] {
                 let gone = dial_back::Event::TargetGone { target };
-                self.servers[helper].handle(self.now, gone, &mut Vec::new());
+                self.servers[helper].handle(now, gone, &mut Vec::new());
+            } else {
+                let (asked_by, probe) = (server_id(helper), Probe { to: address, nonce });
+                let accepted = self.servers[n].dial_back(now, asked_by, probe, DIAL_BACK_BYTES);
+                passed_on = accepted.is_ok();
+                self.probe(n);
             }
         }
         self.feed(node, reachability::Event::Answered { nonce, passed_on });
     }
 
-    /// Returns whether the server accepted.
-    fn serve(&mut self, n: usize, event: dial_back::Event) -> bool {
+    /// Sends the due probes of a server.
+    fn probe(&mut self, n: usize) {
         let mut out = Vec::new();
-        if !self.useless[n] {
-            self.servers[n].handle(self.now, event, &mut out);
-        }
-        for action in &out {
-            if let &dial_back::Action::Probe { to, nonce } = action {
-                let from = socket(n, self.per_site);
-                let is_there = |newcomer: &Newcomer| IpAddr::V4(newcomer.nat.ip()) == to.ip();
-                let node = self.newcomers.iter().position(is_there).expect("a node asked");
-                let newcomer = &mut self.newcomers[node];
-                if newcomer.nat.receive(self.now, from, to.port()) {
-                    let stranger = !newcomer.contacted.contains(self.now, from.ip());
-                    let probed = reachability::Event::Probed {
-                        from,
-                        nonce,
-                        stranger,
-                    };
-                    self.feed(node, probed);
-                }
+        self.servers[n].handle(self.now, dial_back::Event::Timeout, &mut out);
+        for Probe { to, nonce } in out {
+            let from = socket(n, self.per_site);
+            let is_there = |newcomer: &Newcomer| IpAddr::V4(newcomer.nat.ip()) == to.ip();
+            let node = self.newcomers.iter().position(is_there).expect("a node asked");
+            let newcomer = &mut self.newcomers[node];
+            if newcomer.nat.receive(self.now, from, to.port()) {
+                let is_unsolicited = !newcomer.contacted.contains(self.now, from.ip());
+                let probed = reachability::Event::Probed {
+                    from,
+                    nonce,
+                    is_unsolicited,
+                };
+                self.feed(node, probed);
             }
         }
-        out.contains(&dial_back::Action::Accept { request: 0 })
     }
 
     fn meet_next(&mut self, node: usize) {
@@ -242,15 +227,18 @@ impl Simulation {
         if newcomer.joined {
             return;
         }
-        let prospect = newcomer.reachability.prospect(now);
-        let waits = matches!(prospect, Prospect::TooFew | Prospect::Asked | Prospect::Heard);
+        let probe_progress = newcomer.reachability.probe_progress(now);
+        let waits = matches!(
+            probe_progress,
+            ProbeProgress::TooFew | ProbeProgress::Asked | ProbeProgress::Heard
+        );
         let over = now.since(Instant::ZERO) >= if waits { AT_MOST } else { WITHIN };
         if reachable || over {
             (newcomer.joined, newcomer.proven_before) = (true, reachable);
             while self.newcomers[node].met < all {
                 self.meet_next(node);
             }
-        } else if !matches!(prospect, Prospect::Unclear | Prospect::TooFew) {
+        } else if !matches!(probe_progress, ProbeProgress::Unclear | ProbeProgress::TooFew) {
             newcomer.quiet_since = now;
         } else if now >= newcomer.quiet_since + ONE_MORE_AFTER
             && newcomer.met < MET_AT_MOST.min(all - STRANGERS)
@@ -271,7 +259,7 @@ impl Simulation {
             let is_due = |due: Option<Instant>| due.is_some_and(|due| due <= self.now);
             let servers = (0..self.servers.len()).filter(|n| is_due(self.servers[*n].poll_timeout()));
             for n in servers.collect::<Vec<_>>() {
-                self.serve(n, dial_back::Event::Timeout);
+                self.probe(n);
             }
             for node in 0..NEWCOMERS {
                 let due = self.newcomers[node].reachability.poll_timeout();

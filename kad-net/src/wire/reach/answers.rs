@@ -5,10 +5,10 @@ use kad_core::Duration;
 
 use super::{
     EXTENSION_ALSO, ReachAnswer, ReachRefusal, kind, read_host, read_session, read_socket, read_wait,
-    write_also, write_birthday, write_host, write_session, write_socket, write_wait,
+    write_also, write_host, write_session, write_socket, write_wait,
 };
 use crate::wire::body::{BodyReader, BodyWriter};
-use crate::wire::card::{read_candidates, write_candidates};
+use crate::wire::peer_record::{read_candidates, write_candidates};
 use crate::wire::{DecodeError, EncodeError, Scope};
 
 /// Enough for all answers except CANDIDATES.
@@ -49,14 +49,7 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
             body.value(limits)?;
         }
         ReachAnswer::Meet { wait } => write_wait(&mut body, *wait)?,
-        ReachAnswer::Candidates {
-            class,
-            candidates,
-            birthday,
-        } => {
-            write_candidates(&mut body, *class, candidates)?;
-            return write_birthday(body, *birthday);
-        }
+        ReachAnswer::Candidates { class, candidates } => write_candidates(&mut body, *class, candidates)?,
         ReachAnswer::Refused(why) => body.value(&why.number())?,
     }
     match answer {
@@ -105,12 +98,7 @@ pub(super) fn read(
         },
         kind::CANDIDATES => {
             let (class, candidates) = read_candidates(body, scope)?;
-            ReachAnswer::Candidates {
-                class,
-                candidates,
-                // The extension is read at the end of the frame.
-                birthday: false,
-            }
+            ReachAnswer::Candidates { class, candidates }
         }
         // The other answers have no body.
         _ => ReachAnswer::Done,

@@ -31,7 +31,7 @@ pub enum ReachRefusal {
     #[error("a relay does not accept peers that use another relay")]
     Relayed,
     /// The requested peer or the sender has no reservation here.
-    #[error("the peer has no place at this relay")]
+    #[error("the peer has no reservation at this relay")]
     NoReservation,
     /// A node cannot open a session with itself.
     #[error("a node cannot connect to itself")]
@@ -39,6 +39,9 @@ pub enum ReachRefusal {
     /// The sender has no such session.
     #[error("the session does not exist")]
     NoSession,
+    /// The connection has another address than during its handshake. The sender has to connect again.
+    #[error("the address of the connection has changed")]
+    AddressChanged,
 }
 
 impl ReachRefusal {
@@ -55,6 +58,7 @@ impl ReachRefusal {
             Self::NoReservation => 8,
             Self::Same => 9,
             Self::NoSession => 10,
+            Self::AddressChanged => 11,
         }
     }
 
@@ -71,6 +75,7 @@ impl ReachRefusal {
             8 => Self::NoReservation,
             9 => Self::Same,
             10 => Self::NoSession,
+            11 => Self::AddressChanged,
             _ => Self::Unsupported,
         }
     }

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    ReachRequest, kind, read_host, read_session, read_socket, read_wait, write_birthday, write_host,
-    write_session, write_socket, write_wait,
+    ReachRequest, kind, read_host, read_session, read_socket, read_wait, write_host, write_session,
+    write_socket, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
-use crate::wire::card::{read_candidates, write_candidates};
+use crate::wire::peer_record::{read_candidates, write_candidates};
 use crate::wire::{DecodeError, EncodeError, HEADER_BYTES, Scope};
 
 /// Enough for all requests except CANDIDATES.
@@ -44,10 +44,7 @@ pub(super) fn encode(request: &ReachRequest) -> Result<Bytes, EncodeError> {
         _ => {
             let mut body = BodyWriter::new(kind(request), 0, SIZE_HINT);
             write(&mut body, request)?;
-            match request {
-                ReachRequest::Candidates { birthday, .. } => write_birthday(body, *birthday),
-                _ => body.finish(),
-            }
+            body.finish()
         }
     }
 }
@@ -100,7 +97,7 @@ fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeErro
             write_session(body, *session)?;
             write_wait(body, *wait)
         }
-        ReachRequest::Candidates { class, candidates, .. } => write_candidates(body, *class, candidates),
+        ReachRequest::Candidates { class, candidates } => write_candidates(body, *class, candidates),
     }
 }
 
@@ -140,12 +137,7 @@ pub(super) fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<
         },
         kind::CANDIDATES => {
             let (class, candidates) = read_candidates(body, scope)?;
-            ReachRequest::Candidates {
-                class,
-                candidates,
-                // The extension is read at the end of the frame.
-                birthday: false,
-            }
+            ReachRequest::Candidates { class, candidates }
         }
         unknown => return Err(DecodeError::UnknownKind(unknown)),
     })

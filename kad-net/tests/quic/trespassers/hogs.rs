@@ -19,7 +19,7 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
     let _ = send.finish();
     assert_eq!(soon(recv.read_to_end(1)).await.unwrap(), [0]);
 
-    // Those who open a path and want nothing make room for others.
+    // Peers that open a path and never use it are evicted for others.
     let idle: Vec<_> = {
         let mut all = Vec::new();
         for n in 3..140 {

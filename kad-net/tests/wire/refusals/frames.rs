@@ -75,7 +75,7 @@ fn bytes_after_the_end_are_refused() {
 }
 
 #[test]
-fn extensions_that_nobody_knows_are_passed_over() {
+fn unknown_extensions_are_skipped() {
     assert_eq!(
         request(&[1, 1, 0, 2, 9, 3, 1, 2, 3, 251, 0, 4, 0]),
         Ok(Request::Ping)
@@ -94,7 +94,7 @@ fn too_many_elements_are_refused() {
     );
     let find_node = Request::FindNode {
         target: Key::default(),
-        card: false,
+        peer_record: false,
     };
     assert_eq!(
         answer(&[1, 0x82, 0, 33], &find_node),
@@ -161,7 +161,7 @@ fn an_answer_to_another_request_is_refused() {
             NOW,
             &Response::Nodes {
                 closer: Vec::new(),
-                card: None,
+                peer_record: None,
             },
         )
         .unwrap();

@@ -1,6 +1,6 @@
-//! Answers to PING and FIND_NODE: where a node is, and its card.
+//! Answers to PING and FIND_NODE: where a node is, and its peer record.
 
-use kad_core::{MAX_CARD_BYTES, MutableVersion, Record, RecordError, Request, Response};
+use kad_core::{MAX_PEER_RECORD_BYTES, MutableVersion, Record, RecordError, Request, Response};
 use kad_net::wire::{DecodeError, EncodeError};
 
 use super::super::messages::{LONGEST, NOW, Sockets, codec, keypair, rules};
@@ -15,16 +15,19 @@ fn a_pong_that_sees_us_nowhere_is_refused() {
 }
 
 #[test]
-fn a_card_that_is_not_that_of_the_node_is_refused() {
-    let nodes = |card: &Record| {
-        let (closer, card) = (Vec::new(), Some(card.clone()));
-        codec().encode_response::<Sockets>(NOW, &Response::Nodes { closer, card })
+fn a_peer_record_that_is_not_that_of_the_node_is_refused() {
+    let nodes = |peer_record: &Record| {
+        let (closer, peer_record) = (Vec::new(), Some(peer_record.clone()));
+        codec().encode_response::<Sockets>(NOW, &Response::Nodes { closer, peer_record })
     };
-    let read = |card: &Record, target, wanted| {
-        let asked = Request::FindNode { target, card: wanted };
-        answer(&nodes(card).unwrap(), &asked)
+    let read = |peer_record: &Record, target, wanted| {
+        let asked = Request::FindNode {
+            target,
+            peer_record: wanted,
+        };
+        answer(&nodes(peer_record).unwrap(), &asked)
     };
-    let card = |seed: u8, salt: &[u8], value: &[u8]| {
+    let peer_record = |seed: u8, salt: &[u8], value: &[u8]| {
         let version = MutableVersion {
             salt,
             seq: 1,
@@ -34,13 +37,13 @@ fn a_card_that_is_not_that_of_the_node_is_refused() {
         };
         Record::mutable(&keypair(seed), &version, &rules(), NOW).unwrap()
     };
-    let mine = card(1, b"", b"here");
-    let told = |card| {
+    let mine = peer_record(1, b"", b"here");
+    let told = |peer_record| {
         let closer = Vec::new();
-        Ok(Response::Nodes { closer, card })
+        Ok(Response::Nodes { closer, peer_record })
     };
     assert_eq!(read(&mine, mine.key(), true), told(Some(mine.clone())));
-    // Nobody has to verify what was not asked for.
+    // Unrequested records need not be verified.
     assert_eq!(read(&mine, mine.key(), false), told(None));
     assert_eq!(
         read(&mine, keypair(2).node_id().to_key(), true),
@@ -48,12 +51,12 @@ fn a_card_that_is_not_that_of_the_node_is_refused() {
     );
     let value = Record::immutable(b"value", NOW + LONGEST, &rules(), NOW).unwrap();
     assert_eq!(read(&value, value.key(), true), Err(DecodeError::WrongRecordKind));
-    let large = card(1, b"", &[0; MAX_CARD_BYTES]);
+    let large = peer_record(1, b"", &[0; MAX_PEER_RECORD_BYTES]);
     assert_eq!(nodes(&large), Err(EncodeError::TooManyRecordBytes));
 
     let asked = Request::FindNode {
         target: mine.key(),
-        card: true,
+        peer_record: true,
     };
     let frame = |extensions: &[(u16, &[u8])]| {
         let mut frame = vec![1, 0x82, 0, 0, extensions.len() as u8];
@@ -92,7 +95,7 @@ fn a_card_that_is_not_that_of_the_node_is_refused() {
 }
 
 #[test]
-fn a_card_whose_life_has_ended_is_left_out_of_an_answer() {
+fn a_peer_record_whose_life_has_ended_is_left_out_of_an_answer() {
     let version = MutableVersion {
         salt: b"",
         seq: 1,
@@ -100,14 +103,17 @@ fn a_card_whose_life_has_ended_is_left_out_of_an_answer() {
         expiry: NOW + LONGEST,
         value: Some(b"here"),
     };
-    let card = Record::mutable(&keypair(1), &version, &rules(), NOW).unwrap();
+    let peer_record = Record::mutable(&keypair(1), &version, &rules(), NOW).unwrap();
     let asked = Request::FindNode {
-        target: card.key(),
-        card: true,
+        target: peer_record.key(),
+        peer_record: true,
     };
-    let (closer, card) = (Vec::new(), Some(card));
-    let response = Response::<Sockets>::Nodes { closer, card };
+    let (closer, peer_record) = (Vec::new(), Some(peer_record));
+    let response = Response::<Sockets>::Nodes { closer, peer_record };
     let frame = codec().encode_response(NOW + LONGEST, &response).unwrap();
-    let (closer, card) = (Vec::new(), None);
-    assert_eq!(answer(&frame, &asked), Ok(Response::Nodes { closer, card }));
+    let (closer, peer_record) = (Vec::new(), None);
+    assert_eq!(
+        answer(&frame, &asked),
+        Ok(Response::Nodes { closer, peer_record })
+    );
 }

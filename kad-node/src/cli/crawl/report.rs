@@ -1,25 +1,25 @@
-//! What a crawl found, for people and for programs.
+//! The results of a crawl, as JSON and as tables.
 
 use std::fmt::Write as _;
-use std::path::Path;
 use std::time::Duration;
 
-use comfy_table::{Table, presets};
+use comfy_table::Table;
 use kad_node::Crawl;
 use kad_node::crawl::GroupSizes;
 use serde_json::{Value, json};
 
-/// Groups that a person is shown; programs get all that are named.
+use crate::cli::parse::{millis, round};
+use crate::cli::reply::table;
+
+/// Address groups in the table; JSON has all that the crawl names.
 const SHOWN_GROUPS: usize = 5;
 
-/// The widest bar of the histogram.
+/// Width of the longest bar of the histogram, in characters.
 const BAR: usize = 40;
 
-/// The quantiles of the round trips that are told.
 const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
 
-/// The object that `--json` prints.
-pub(super) fn json(crawl: &Crawl, plot: Option<&Path>) -> Value {
+pub(super) fn json(crawl: &Crawl) -> Value {
     let mut latency = json!({ "nodes": crawl.latency.nodes() });
     for (name, share) in QUANTILES {
         latency[name] = json!(crawl.latency.quantile(share).map(millis));
@@ -61,49 +61,42 @@ pub(super) fn json(crawl: &Crawl, plot: Option<&Path>) -> Value {
             "narrow": groups(&crawl.groups.narrow),
         },
         "buckets": buckets.collect::<Vec<_>>(),
-        "plot": plot.map(|path| path.display().to_string()),
     })
 }
 
-/// The same as tables.
-pub(super) fn text(crawl: &Crawl, plot: Option<&Path>) -> String {
-    let mut parts = vec![summary(crawl).to_string()];
+pub(super) fn text(crawl: &Crawl) -> String {
+    let mut parts = vec![summary(crawl)];
     if crawl.latency.nodes() > 0 {
         parts.push(latency(crawl));
     }
     if !crawl.buckets.is_empty() {
-        parts.push(buckets(crawl).to_string());
+        parts.push(buckets(crawl));
     }
-    if let Some(groups) = groups(crawl) {
-        parts.push(groups.to_string());
-    }
-    if let Some(path) = plot {
-        parts.push(format!("drawn into {}", path.display()));
-    }
+    parts.extend(groups(crawl));
     parts.extend(reservations(crawl));
     parts.join("\n\n")
 }
 
-fn summary(crawl: &Crawl) -> Table {
-    let mut table = table();
+fn summary(crawl: &Crawl) -> String {
+    let mut table = table(&[]);
     let mut row = |name: &str, value: String| {
         table.add_row([name.to_owned(), value]);
     };
     row("size of the network", crawl.size.to_string());
-    row("nodes heard of", crawl.heard.to_string());
+    row("nodes found", crawl.heard.to_string());
     row("  reachable", crawl.reachable.to_string());
     if crawl.refused > 0 {
-        row("    of these refused", crawl.refused.to_string());
+        row("    refused to answer", crawl.refused.to_string());
     }
     row("  dead", crawl.dead.to_string());
     if crawl.unknown > 0 {
         row("  unknown", crawl.unknown.to_string());
     }
     let each = crawl.requests as f64 / crawl.heard.max(1) as f64;
-    row("questions", format!("{}, {each:.1} a node", crawl.requests));
+    row("requests", format!("{}, {each:.1} for each node", crawl.requests));
     row("  unanswered", crawl.unanswered.to_string());
-    row("took", format!("{:.2} s", crawl.took.as_secs_f64()));
-    table
+    row("duration", format!("{:.2} s", crawl.took.as_secs_f64()));
+    table.trim_fmt()
 }
 
 fn latency(crawl: &Crawl) -> String {
@@ -121,14 +114,13 @@ fn latency(crawl: &Crawl) -> String {
         .max(1);
     for (bound, nodes) in histogram {
         let bar = "#".repeat((nodes * BAR).div_ceil(most));
-        let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", span(bound));
+        let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", short(bound));
     }
     text
 }
 
-fn buckets(crawl: &Crawl) -> Table {
-    let mut table = table();
-    table.set_header(["bucket", "contacts each", "told of", "dead", "share"]);
+fn buckets(crawl: &Crawl) -> String {
+    let mut table = table(&["bucket", "contacts per node", "checked", "dead", "share"]);
     for bucket in &crawl.buckets {
         table.add_row([
             bucket.bucket.to_string(),
@@ -138,17 +130,16 @@ fn buckets(crawl: &Crawl) -> Table {
             format!("{:.1} %", 100.0 * bucket.dead_share()),
         ]);
     }
-    table
+    table.trim_fmt()
 }
 
-/// Where the nodes are, if any of them is at a public address.
-fn groups(crawl: &Crawl) -> Option<Table> {
+/// The address groups with the most nodes; `None` if no node has a public address.
+fn groups(crawl: &Crawl) -> Option<String> {
     let groups = &crawl.groups;
     if groups.wide.distinct == 0 {
         return None;
     }
-    let mut table = table();
-    table.set_header(["networks", "nodes"]);
+    let mut table: Table = table(&["networks", "nodes"]);
     if groups.private > 0 {
         table.add_row(["private".to_owned(), groups.private.to_string()]);
     }
@@ -158,47 +149,32 @@ fn groups(crawl: &Crawl) -> Option<Table> {
             table.add_row([format!("  {prefix}"), nodes.to_string()]);
         }
     }
-    Some(table)
+    Some(table.trim_fmt())
 }
 
-/// What keeps this from being the whole network.
+/// Why the results may not cover the whole network.
 fn reservations(crawl: &Crawl) -> Vec<String> {
     let mut all = Vec::new();
     if crawl.stopped {
-        all.push("stopped before the end: this is what was known by then".to_owned());
+        all.push("stopped early: these are the results so far".to_owned());
     }
     if crawl.left_out > 0 {
         all.push(format!(
-            "the crawl was full: {} times it was told of nodes that it did not follow; give it more room with --max-nodes",
+            "the limit on nodes was reached, and {} answers named further ones; allow more with --max-nodes",
             crawl.left_out
         ));
     }
     if crawl.unknown > 0 && !crawl.stopped {
         all.push(format!(
-            "{} nodes were not asked: too many at their host or site were dialled or found dead",
+            "{} nodes were not asked, because too many in the same address group were dialled or dead",
             crawl.unknown
         ));
     }
     all
 }
 
-fn table() -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_BORDERS_ONLY);
-    table
-}
-
-fn millis(span: Duration) -> f64 {
-    round(span.as_secs_f64() * 1e3)
-}
-
-/// Three digits after the point: nobody reads more.
-fn round(value: f64) -> f64 {
-    (value * 1e3).round() / 1e3
-}
-
-/// A bound of the histogram: few digits, with their unit.
-fn span(bound: Duration) -> String {
+/// A duration with few digits.
+fn short(bound: Duration) -> String {
     let micros = bound.as_micros() as f64;
     match micros {
         ..1e3 => format!("{micros:.0} us"),

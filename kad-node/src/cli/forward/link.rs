@@ -1,22 +1,22 @@
-//! What many wait for when it has to be made again.
+//! A connection that several tasks share. One of them replaces it when it has ended.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Mutex;
 
-/// A connection that all share, and that one of them makes anew when it has ended.
 #[derive(Debug)]
 pub(super) struct Link<C> {
     held: Mutex<Held<C>>,
-    /// Attempts that have failed. Whoever sees more of them when its turn comes than when it came has waited for one.
+    /// Failed attempts. A task for which this has increased while it waited has waited for such an attempt.
     failures: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Held<C> {
     connection: C,
-    /// How many there were before it.
+    /// Number of connections before this one.
     number: u64,
+    /// The error of the last failed attempt.
     why: String,
 }
 
@@ -32,9 +32,8 @@ impl<C: Clone> Link<C> {
         }
     }
 
-    /// The connection and its number, or the one that `again` makes if it has `ended`, told with what. One at a time
-    /// tries, and its failure is that of all that waited for it: would each try for itself, the last of them waited as
-    /// many times as long.
+    /// The connection and its number. If `ended` returns a reason, `again` makes a new one. Only one task tries at a
+    /// time, and its error is returned to all tasks that waited for it, so that none waits for more than one attempt.
     pub(super) async fn get<E, Again>(
         &self,
         ended: impl FnOnce(&C, u64) -> Option<E>,
@@ -75,7 +74,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(10);
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_wait_for_an_attempt_share_its_failure() {
+    async fn tasks_that_wait_for_an_attempt_share_its_error() {
         let (link, attempts) = (Link::new(0), Cell::new(0));
         let attempt = async |()| {
             attempts.set(attempts.get() + 1);
@@ -90,7 +89,7 @@ mod tests {
                 .all(|outcome| *outcome == Err("attempt 1".to_owned()))
         );
         assert_eq!((attempts.get(), began.elapsed()), (1, LONG));
-        // Who comes later tries again.
+        // A later task tries again.
         assert_eq!(
             link.get(|_, _| Some(()), attempt).await,
             Err("attempt 2".to_owned())
@@ -98,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_wait_for_an_attempt_share_its_connection() {
+    async fn tasks_that_wait_for_an_attempt_share_its_connection() {
         let link = Link::new(0);
         let attempt = async |()| {
             sleep(LONG).await;

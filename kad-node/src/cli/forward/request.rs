@@ -1,9 +1,9 @@
-//! The first bytes of a stream that is forwarded: where it wants to go, and what became of that.
+//! The header of a forwarded stream: a request with the target, and an answer.
 //!
 //! ```text
 //!   ─►  length:1  target        [HOST:]PORT as text
-//!   ◄─  0                       connected; bytes follow in both directions
-//!   ◄─  1  length:1  sentence   not connected, and why
+//!   ◄─  0                       connected; data follows in both directions
+//!   ◄─  1  length:1  sentence   not connected, with the reason
 //! ```
 
 use std::io;
@@ -16,28 +16,27 @@ use tokio::time::timeout;
 use super::spec::{MAX_TARGET, Target};
 use crate::cli::untrusted::Untrusted;
 
-/// A peer says what it wants at once; whoever does not is let go.
+/// Limit on the time to read a request or to write an answer.
 pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 
-/// A service of the peer's machine, or of its network, answers sooner.
+/// Limit on the time to connect to the target.
 pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long an answer is waited for: as long as a peer takes at most, and five seconds for the way.
+/// Limit on the time until the answer: both limits of the peer, and five seconds for the network.
 const ANSWER_WITHIN: Duration = Duration::from_secs(25);
 const _: () = assert!(ANSWER_WITHIN.as_secs() > REQUEST_WITHIN.as_secs() + CONNECT_WITHIN.as_secs());
 
 const CONNECTED: u8 = 0;
 const REFUSED: u8 = 1;
 
-/// What forwarding is called between nodes.
 pub(crate) fn protocol() -> Protocol {
     Protocol::new("nautilus-kad/forward/1").expect("the name is short enough")
 }
 
-/// Asks for a target. The inner error is the peer's sentence.
+/// Requests a target. The inner error is the reason of the peer.
 ///
 /// # Errors
-/// When the stream breaks off, or the peer says nothing, or something else, within `ANSWER_WITHIN`.
+/// If the stream fails, or there is no valid answer within `ANSWER_WITHIN`.
 pub(crate) async fn ask(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Target,
@@ -62,31 +61,31 @@ async fn exchange(
     read_answer(stream).await
 }
 
-/// Reads an answer. The inner error is the peer's sentence.
+/// Reads an answer. The inner error is the reason of the peer.
 pub(crate) async fn read_answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<(), String>> {
     match stream.read_u8().await? {
         CONNECTED => Ok(Ok(())),
         REFUSED => Ok(Err(read_text(stream).await?)),
         other => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("the peer answered {other}, which means nothing"),
+            format!("the answer of the peer is invalid: {other}"),
         )),
     }
 }
 
-/// Reads what a peer asks for.
+/// Reads the target that a peer requests.
 pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<Target, String>> {
     Ok(read_text(stream).await?.parse())
 }
 
-/// Answers, with the sentence that says why not.
+/// Sends an answer, with the reason if the stream is not connected.
 pub(crate) async fn answer(
     stream: &mut (impl AsyncWrite + Unpin),
     connected: Result<(), &str>,
 ) -> io::Result<()> {
     let mut answer = vec![CONNECTED];
     if let Err(why) = connected {
-        // A sentence about a long host name is cut where a character ends.
+        // A reason with a long host name is cut between two characters.
         let mut end = why.len().min(MAX_TARGET);
         while !why.is_char_boundary(end) {
             end -= 1;
@@ -98,12 +97,12 @@ pub(crate) async fn answer(
     stream.flush().await
 }
 
-/// At most 255 bytes, as its length is one.
+/// Reads a text of up to 255 bytes.
 async fn read_text(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let length = stream.read_u8().await?;
     let mut bytes = vec![0; usize::from(length)];
     stream.read_exact(&mut bytes).await?;
-    // It ends up on somebody's terminal.
+    // It is printed to a terminal or log.
     Ok(Untrusted(&bytes).to_string())
 }
 
@@ -128,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_never_answers_is_not_waited_for() {
+    async fn a_request_without_an_answer_times_out() {
         let (mut near, _far) = tokio::io::duplex(1024);
         let target = "22".parse().unwrap();
         let asked = timeout(2 * ANSWER_WITHIN, ask(&mut near, &target)).await.unwrap();
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_peer_sends_is_cut_and_cleaned() {
+    async fn reasons_are_shortened_and_escaped() {
         let (mut near, mut far) = tokio::io::duplex(1024);
         let long = "ü".repeat(300);
         answer(&mut far, Err(&long)).await.unwrap();

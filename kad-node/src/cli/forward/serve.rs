@@ -1,11 +1,11 @@
-//! The far end: connects what peers ask for, as far as it is allowed.
+//! Connects the streams of admitted peers to allowed TCP ports.
 
 use std::io;
 use std::sync::Arc;
 
 use kad_core::{NodeId, PublicKey, Source};
-use kad_net::places::{Place, Places};
 use kad_net::quic::{Connection, Listener, Stream};
+use kad_net::semaphore::{FairSemaphore, Permit};
 use kad_node::Node;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -17,42 +17,45 @@ use crate::cli::invitation::Invitation;
 use crate::cli::pipe::{Local, splice};
 use crate::cli::reply::Failure;
 
-/// TCP connections that are forwarded to this machine at once, of all peers. Further ones are refused.
+/// TCP connections of all peers at a time. Further ones are refused.
 const MAX_SERVED: usize = 256;
 
-/// Streams of all peers that have not said yet what they want, or are being connected. Each is a task and 255 bytes at
-/// most.
+/// Streams of all peers whose request is read or answered. Each takes a task and up to 255 bytes.
 const MAX_ASKING: usize = 1024;
 
-/// Streams of peers that may not forward, and hear so, all together. Further ones are let go without a word.
+/// The same for peers that are not admitted. Further streams are closed without a reason.
 const MAX_REFUSED: usize = 64;
 
-/// What may be forwarded to, and by whom.
+/// Refused peers that are logged one by one. After that, the log has a line whenever their number has doubled.
+const LOGGED_REFUSALS: u64 = 100;
+
+/// Ports that peers may use, and the peers that are admitted.
 #[derive(Debug, Clone, Default, clap::Args)]
+#[command(next_help_heading = "Forwarding")]
 pub(crate) struct ForwardArgs {
-    /// Let peers forward TCP connections to this port of this machine, or to a port of another host; several may be
-    /// given [default: the config file's, then nothing]
+    /// Allow peers to forward TCP connections to this port, here or at another host; repeat the flag for more than one
+    /// [default: those of the config file]
     #[arg(long, value_name = "[HOST:]PORT")]
     allow_forward: Vec<Target>,
-    /// The id of a peer that may connect and forward; several may be given. Ids are public, so 'anyone' is any node of
-    /// the network [default: the config file's, then no peer without an invitation]
+    /// Admit the peer with this id, or any node of the network with 'anyone'; repeat the flag for more than one
+    /// [default: those of the config file]
     #[arg(long, value_name = "ID|anyone")]
     from: Vec<Admitted>,
 }
 
 impl ForwardArgs {
-    /// The same, with what the config file says where there is no flag.
+    /// Takes missing settings from the config file.
     pub(crate) fn or(mut self, file: &ConfigFile) -> Self {
         if self.allow_forward.is_empty() {
-            self.allow_forward = file.allow_forward();
+            self.allow_forward.clone_from(&file.allow_forward);
         }
         if self.from.is_empty() {
-            self.from = file.from();
+            self.from.clone_from(&file.from);
         }
         self
     }
 
-    /// Admits one peer by invitation if no peer is named.
+    /// Makes an invitation if `--from` names no peer.
     pub(crate) fn invite(&mut self, node: NodeId) -> Result<Option<Invitation>, Failure> {
         if !self.from.is_empty() {
             return Ok(None);
@@ -62,16 +65,13 @@ impl ForwardArgs {
         Ok(Some(invitation))
     }
 
-    /// Whether this peer may connect.
-    ///
-    /// # Errors
-    /// Why it may not.
+    /// Checks whether a peer may connect.
     pub(crate) fn admits(&self, peer: NodeId) -> Result<(), NotAdmitted> {
         let is_named = |from: &Admitted| matches!(from, Admitted::Anyone) || *from == Admitted::Peer(peer);
         if self.from.iter().any(is_named) {
             return Ok(());
         }
-        // Both are 64 digits, and 'kad-node key show' prints both.
+        // Ids and public keys both have 64 hexadecimal digits, and 'kad-node key show' prints both.
         let key = self.from.iter().find_map(|from| match from {
             Admitted::Peer(id) if NodeId::from_public_key(&PublicKey::from_bytes(id.to_bytes())) == peer => {
                 Some(*id)
@@ -81,21 +81,21 @@ impl ForwardArgs {
         Err(NotAdmitted { peer, key })
     }
 
-    /// Whether a command that only forwards knows both what and for whom.
+    /// Fails if only ports or only peers are given.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         match (self.allow_forward.is_empty(), self.from.is_empty()) {
             (true, false) => Err(Failure::usage(
-                "--from names peers that may forward, but no port; give one with --allow-forward [HOST:]PORT",
+                "--from admits peers, but no port is allowed; give one with --allow-forward [HOST:]PORT",
             )),
             (false, true) => Err(Failure::usage(
-                "--allow-forward names a port, but no peer that may use it; name each with --from ID ('kad-node key show' \
-                 prints it), or let any node of the network in with --from anyone",
+                "--allow-forward allows a port, but no peer is admitted; add --from ID ('kad-node key show' prints the id), or \
+                 --from anyone for all nodes of the network",
             )),
             _ => Ok(()),
         }
     }
 
-    /// Begins to serve, if anything is allowed; ends with the node.
+    /// Starts to serve peers if a port is allowed. Ends with the node.
     pub(crate) fn serve(self, node: &Node) -> Result<(), Failure> {
         if self.allow_forward.is_empty() {
             return Ok(());
@@ -103,9 +103,9 @@ impl ForwardArgs {
         for target in &self.allow_forward {
             let peers = self.from.len();
             if self.from.contains(&Admitted::Anyone) {
-                tracing::warn!(%target, "any node of the network may connect there");
+                tracing::warn!(%target, "any node of the network may connect to this port");
             } else {
-                tracing::info!(%target, peers, "peers may connect to it there");
+                tracing::info!(%target, peers, "peers may connect to this port");
             }
         }
         let listener = node.listen(request::protocol())?;
@@ -114,80 +114,79 @@ impl ForwardArgs {
     }
 }
 
-/// A peer that `--from` does not name.
+/// A peer that is not admitted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NotAdmitted {
     peer: NodeId,
-    /// What `--from` names instead: the public key of the peer.
+    /// The public key of the peer, if `--from` has it in place of the id.
     key: Option<NodeId>,
 }
 
 impl NotAdmitted {
-    /// As it is told at this end.
+    /// The message for this node.
     pub(crate) fn here(&self) -> String {
         let Self { peer, key } = self;
         match key {
-            Some(key) => format!(
-                "{peer} may not connect, and was turned away: --from names its public key {key}; give its id, {peer}"
-            ),
-            None => format!(
-                "{peer} may not connect, and was turned away: it has no invitation, and --from does not name it"
-            ),
+            Some(key) => {
+                format!("{peer} was refused: --from names its public key {key}; give its id, {peer}")
+            }
+            None => format!("{peer} was refused: it has no invitation, and --from does not name it"),
         }
     }
 
-    /// As the peer is told.
+    /// The message for the peer.
     pub(crate) fn there(&self) -> String {
-        format!("this id ({}) is not let in there", self.peer)
+        format!("the peer does not admit this id, {}", self.peer)
     }
 }
 
-/// Who asks, and who is forwarded.
-struct Room {
-    asking: Arc<Places>,
-    served: Arc<Places>,
+/// Limits on streams.
+struct Limits {
+    requests: Arc<FairSemaphore>,
+    connections: Arc<FairSemaphore>,
 }
 
 async fn serve(listener: Listener, allowed: Arc<ForwardArgs>) {
-    let room = Arc::new(Room {
-        asking: Places::new(MAX_ASKING),
-        served: Places::new(MAX_SERVED),
+    let limits = Arc::new(Limits {
+        requests: FairSemaphore::new(MAX_ASKING),
+        connections: FairSemaphore::new(MAX_SERVED),
     });
-    let strangers = Arc::new(Room {
-        asking: Places::new(MAX_REFUSED),
-        served: room.served.clone(),
+    let strangers = Arc::new(Limits {
+        requests: FairSemaphore::new(MAX_REFUSED),
+        connections: limits.connections.clone(),
     });
+    let mut refused = 0_u64;
     while let Some(connection) = listener.accept().await {
         let peer = connection.peer();
-        let room = match allowed.admits(peer) {
-            Ok(()) => {
-                tracing::info!(%peer, "a peer forwards to this node");
-                &room
-            }
-            Err(why) => {
-                tracing::warn!("{}", why.here());
-                // It hears why when it asks for something.
-                &strangers
-            }
+        let Err(why) = allowed.admits(peer) else {
+            tracing::info!(%peer, "a peer forwards to this node");
+            tokio::spawn(serve_connection(connection, allowed.clone(), limits.clone()));
+            continue;
         };
-        tokio::spawn(serve_connection(connection, allowed.clone(), room.clone()));
+        refused += 1;
+        if refused <= LOGGED_REFUSALS || refused.is_power_of_two() {
+            tracing::warn!(refused, "{}", why.here());
+        }
+        // Its first requests are answered with the reason.
+        let refusing = serve_connection(connection, allowed.clone(), strangers.clone());
+        tokio::spawn(timeout(REQUEST_WITHIN, refusing));
     }
 }
 
-async fn serve_connection(connection: Connection, allowed: Arc<ForwardArgs>, room: Arc<Room>) {
+async fn serve_connection(connection: Connection, allowed: Arc<ForwardArgs>, limits: Arc<Limits>) {
     let peer = connection.peer();
     while let Ok(stream) = connection.accept().await {
-        // Ids are free, so the places are those of the host; of a relayed peer, the relay's.
+        // New ids cost nothing, so the limits apply to the address of the peer, or of its relay.
         let at = connection.path().borrow().remote;
         let source = at.map_or_else(|| Source::of_id(peer), |at| Source::of_host(at.ip()));
-        let Some(asking) = room.asking.take(source) else {
-            tracing::debug!(%peer, "a stream was let go: too much is asked for at once");
+        let Some(request) = limits.requests.take(source) else {
+            tracing::debug!(%peer, "a stream was closed: too many requests at a time");
             continue;
         };
-        let (allowed, room) = (allowed.clone(), room.clone());
+        let (allowed, limits) = (allowed.clone(), limits.clone());
         tokio::spawn(async move {
-            if let Err(error) = serve_stream(stream, peer, source, &allowed, &room, asking).await {
-                tracing::debug!(%peer, %error, "a forwarded connection broke off");
+            if let Err(error) = serve_stream(stream, peer, source, &allowed, &limits, request).await {
+                tracing::debug!(%peer, %error, "a forwarded connection failed");
             }
         });
     }
@@ -198,18 +197,18 @@ async fn serve_stream(
     peer: NodeId,
     source: Source,
     allowed: &ForwardArgs,
-    room: &Room,
-    asking: Place,
+    limits: &Limits,
+    request: Permit,
 ) -> io::Result<()> {
     let asked = timeout(REQUEST_WITHIN, request::read(&mut stream)).await??;
     let connected = match asked {
-        Ok(target) => connect(&target, peer, source, allowed, room).await,
+        Ok(target) => connect(&target, peer, source, allowed, limits).await,
         Err(why) => Err(why),
     };
     match connected {
         Ok((socket, _served)) => {
             timeout(REQUEST_WITHIN, request::answer(&mut stream, Ok(()))).await??;
-            drop(asking);
+            drop(request);
             splice(stream, socket, |_| (), |_| ()).await
         }
         Err(why) => {
@@ -222,28 +221,27 @@ async fn serve_stream(
     }
 }
 
-/// A connection to the target, and the place that it has; or a sentence for the peer.
+/// Connects to the target, or returns the reason why not, for the peer.
 async fn connect(
     target: &Target,
     peer: NodeId,
     source: Source,
     allowed: &ForwardArgs,
-    room: &Room,
-) -> Result<(Local, Place), String> {
+    limits: &Limits,
+) -> Result<(Local, Permit), String> {
     if let Err(why) = allowed.admits(peer) {
         return Err(why.there());
     }
     if !allowed.allow_forward.iter().any(|may| may.is(target)) {
-        return Err(format!("forwarding to {target} is not allowed there"));
+        return Err(format!("the peer does not allow forwarding to {target}"));
     }
-    // What is not allowed takes nobody's place.
-    let Some(place) = room.served.take(source) else {
-        return Err("too much is forwarded there already: try again later".to_owned());
+    let Some(permit) = limits.connections.take(source) else {
+        return Err("the peer forwards too many connections; try again later".to_owned());
     };
     let dial = TcpStream::connect((target.host(), target.port));
     match timeout(CONNECT_WITHIN, dial).await {
-        Ok(Ok(socket)) => Ok((Local::new(socket), place)),
-        Ok(Err(error)) => Err(format!("nothing answers at {target} there: {error}")),
-        Err(_) => Err(format!("nothing answers at {target} there in time")),
+        Ok(Ok(socket)) => Ok((Local::new(socket), permit)),
+        Ok(Err(error)) => Err(format!("the peer cannot connect to {target}: {error}")),
+        Err(_) => Err(format!("the peer got no answer from {target}")),
     }
 }

@@ -1,4 +1,4 @@
-//! What a person writes: which local port goes where, and what is allowed.
+//! The arguments for forwarding: peers, targets and forwards.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -8,10 +8,10 @@ use kad_core::NodeId;
 
 use crate::cli::parse::parse_node_id;
 
-/// The longest target on the wire, in bytes: a host name has 253 at most (RFC 1035).
+/// Limit on a target in bytes. A host name has at most 253 (RFC 1035).
 pub(super) const MAX_TARGET: usize = 255;
 
-/// Peers that may connect.
+/// A value of `--from`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admitted {
     Anyone,
@@ -31,7 +31,7 @@ impl FromStr for Admitted {
     }
 }
 
-/// `[HOST:]PORT` at the far end; without a host, the far machine itself.
+/// `[HOST:]PORT` at the peer. Without a host, it is a port of the peer's machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Target {
     /// A name or an address, without brackets.
@@ -40,13 +40,11 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// The host to connect to: the machine itself is reached over loopback.
     pub(super) fn host(&self) -> &str {
         self.host.as_deref().unwrap_or("127.0.0.1")
     }
 
-    /// Whether both are the same place. Names are compared as they are written, or whoever answers for a name would
-    /// decide what is allowed.
+    /// Whether both name the same port. Host names are not resolved, because DNS must not decide what is allowed.
     pub(super) fn is(&self, other: &Self) -> bool {
         self.port == other.port && self.host().eq_ignore_ascii_case(other.host())
     }
@@ -80,10 +78,10 @@ impl fmt::Display for Target {
     }
 }
 
-/// `[LOCAL_ADDRESS:]LOCAL_PORT:[HOST:]REMOTE_PORT`, as `ssh -L` has it.
+/// `[LOCAL_ADDRESS:]LOCAL_PORT:[HOST:]REMOTE_PORT`, as in `ssh -L`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Spec {
-    /// Where to listen; port 0 is any free port.
+    /// Port 0 is any free port.
     pub(super) local: SocketAddr,
     pub(super) target: Target,
 }
@@ -98,7 +96,7 @@ impl FromStr for Spec {
             )
         };
         let fields = fields(text).ok_or_else(|| wrong("a bracket is not closed"))?;
-        // With three fields, the first one tells what the second one is.
+        // Of three fields, the first one is an address or a port.
         let (address, port, host, remote) = match fields.as_slice() {
             [port, remote] => (None, *port, None, *remote),
             [port, host, remote] if port_of(port, 0).is_some() => (None, *port, Some(*host), *remote),
@@ -131,7 +129,7 @@ impl FromStr for Spec {
     }
 }
 
-/// The parts between colons, of which those in brackets are one.
+/// Splits at colons outside of brackets.
 fn fields(text: &str) -> Option<Vec<&str>> {
     let (mut fields, mut rest) = (Vec::new(), text);
     loop {
@@ -149,7 +147,7 @@ fn fields(text: &str) -> Option<Vec<&str>> {
 }
 
 fn port_of(text: &str, least: u16) -> Option<u16> {
-    // A sign is a number for the parser and not for people.
+    // `parse` accepts a plus sign.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     text.parse().ok().filter(|&port| digits && port >= least)
 }
@@ -180,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn forwards_are_written_as_ssh_has_them() {
+    fn forwards_have_the_format_of_ssh() {
         for (text, local, target) in [
             ("2222:22", "127.0.0.1:2222", "22"),
             ("0:22", "127.0.0.1:0", "22"),
@@ -197,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_forward_is_refused_with_the_reason() {
+    fn invalid_forwards_are_refused_with_the_reason() {
         for (text, why) in [
             ("22", "too few"),
             ("", "too few"),
@@ -220,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_the_same_only_if_it_is_written_the_same() {
+    fn host_names_are_compared_as_text() {
         let target = |text: &str| text.parse::<Target>().unwrap();
         assert!(target("22").is(&target("127.0.0.1:22")));
         assert!(target("DB.internal:22").is(&target("db.internal:22")));

@@ -1,13 +1,13 @@
-//! The protocol of `connect` and `listen`: bytes both ways, and an end-to-end acknowledgement of each output.
+//! The protocol of `connect` and `listen`: data in both directions, and an end-to-end acknowledgement of each output.
 //!
-//! The connecting end opens two streams, which their first byte tells apart. One carries nothing but the bytes. On the
-//! other one each end sends an outcome, in the form of the answer to a request to forward: 0, or 1 and a sentence. The
-//! listening end sends its outcome first and the connecting end second; then the listening end ends the stream. So each
-//! end knows that both outputs have taken everything, or fails.
+//! The connecting end opens two streams, which differ in their first byte. The first one carries the data. On the
+//! second one, each end sends an outcome in the format of the answer to a forwarding request: 0, or 1 and a sentence.
+//! The listening end sends its outcome first, then the connecting end, and the listening end closes the stream. So each
+//! end knows that both outputs have taken all data, or fails.
 //!
 //! ```text
-//!   ─► 0  bytes both ways, each direction to its end
-//!   ─► 1  ◄─ outcome   ─► outcome   ◄─ end
+//!   ─► 0  data in both directions
+//!   ─► 1  ◄─ outcome   ─► outcome   ◄─ end of stream
 //! ```
 
 use std::io;
@@ -21,15 +21,14 @@ use tokio::time::timeout;
 
 use super::{Broken, Ends, copy_both};
 use crate::cli::forward::request::{answer, read_answer};
-use crate::cli::paths::Journal;
+use crate::cli::paths::PathLog;
 use crate::cli::reply::Failure;
 
 /// First bytes of the two streams.
 const BYTES: u8 = 0;
 const OUTCOMES: u8 = 1;
 
-/// How long an end that has failed tries to say why, or waits for the reason of the other one: several round trips and
-/// retransmissions on any path.
+/// Limit on the time to send or receive the reason of a failure: several round trips and retransmissions.
 pub(super) const REASON_WITHIN: Duration = Duration::from_secs(10);
 
 /// The two streams of a pipe.
@@ -40,7 +39,7 @@ pub(crate) struct Streams<S = Stream> {
 }
 
 impl Streams {
-    /// Opens them, at the end that connects.
+    /// At the connecting end.
     pub(crate) async fn open(connection: &Connection) -> io::Result<Self> {
         let (mut bytes, mut outcomes) = (connection.open().await?, connection.open().await?);
         bytes.write_u8(BYTES).await?;
@@ -48,7 +47,7 @@ impl Streams {
         Ok(Self { bytes, outcomes })
     }
 
-    /// Accepts them, at the end that listens.
+    /// At the listening end.
     pub(crate) async fn accept(connection: &Connection) -> io::Result<Self> {
         let (mut one, mut other) = (connection.accept().await?, connection.accept().await?);
         match (one.read_u8().await?, other.read_u8().await?) {
@@ -62,13 +61,13 @@ impl Streams {
             }),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the peer does not speak the protocol of pipes",
+                "the peer uses another protocol for pipes",
             )),
         }
     }
 }
 
-/// Tells a peer that has connected why it is not served.
+/// Sends a connected peer the reason why it is refused, and closes the connection.
 pub(crate) async fn refuse(connection: Connection, why: &str) {
     let refusing = async {
         let mut streams = Streams::accept(&connection).await?;
@@ -77,55 +76,56 @@ pub(crate) async fn refuse(connection: Connection, why: &str) {
         connection.close().await;
         Ok::<_, io::Error>(())
     };
-    // A peer that does not hear it learns from the end of the connection that it was turned away.
+    // Without the reason, the peer only sees that the connection was closed.
     let _ = timeout(REASON_WITHIN, refusing).await;
 }
 
-/// Copies both ways, until both ends know that both outputs have taken everything. `is_dialled`: this end has connected.
+/// Copies in both directions until both ends know that both outputs have taken all data. `is_dialled`: this is the
+/// connecting end.
 ///
 /// # Errors
-/// When one of the outputs has not taken everything, or that cannot be known. The other end gets an error too.
+/// If one of the outputs has not taken all data, or this is unknown. The other end fails too.
 pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
     streams: Streams<S>,
     ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     is_dialled: bool,
-    journal: &Journal,
+    path_log: &PathLog,
 ) -> Result<(), Failure> {
-    let (mut hears, mut says) = split(streams.outcomes);
+    let (mut receiver, mut sender) = split(streams.outcomes);
     {
-        let mut outcome = pin!(read_answer(&mut hears));
-        // What has come is still written when the connection has ended.
+        let mut outcome = pin!(read_answer(&mut receiver));
+        // Data that has arrived is still written after the end of the connection.
         let lost = Notify::new();
         let gone = async {
             lost.notified().await;
             io::ErrorKind::ConnectionReset.into()
         };
-        let mut copying = pin!(copy_both(streams.bytes, ends, gone, journal));
-        let mut heard = None;
+        let mut copying = pin!(copy_both(streams.bytes, ends, gone, path_log));
+        let mut received = None;
         let copied = loop {
             tokio::select! {
                 copied = &mut copying => break copied,
-                outcome = &mut outcome, if heard.is_none() => {
+                outcome = &mut outcome, if received.is_none() => {
                     if outcome.is_err() {
                         lost.notify_one();
                     }
-                    heard = Some(taken(outcome)?);
+                    received = Some(taken(outcome)?);
                 }
             }
         };
         match copied {
             Ok(()) => {}
             Err(Broken::Here { failure, there }) => {
-                // The connection is closed once the peer has heard it.
+                // The connection is closed once the peer has received the reason.
                 let saying = async {
-                    answer(&mut says, Err(&there)).await?;
-                    says.shutdown().await
+                    answer(&mut sender, Err(&there)).await?;
+                    sender.shutdown().await
                 };
                 let _ = timeout(REASON_WITHIN, saying).await;
                 return Err(failure);
             }
             Err(Broken::There(failure)) => {
-                if heard.is_none()
+                if received.is_none()
                     && let Ok(outcome) = timeout(REASON_WITHIN, outcome).await
                 {
                     let _ = taken(outcome)?;
@@ -134,33 +134,35 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
             }
         }
         if !is_dialled {
-            answer(&mut says, Ok(())).await.map_err(|error| unknown(&error))?;
+            answer(&mut sender, Ok(()))
+                .await
+                .map_err(|error| unknown(&error))?;
         }
-        match heard {
-            Some(heard) => heard,
+        match received {
+            Some(received) => received,
             None => taken(outcome.await)?,
         }
         .map_err(|error| unknown(&error))?;
     }
     let ending = async {
         if is_dialled {
-            answer(&mut says, Ok(())).await?;
-            says.shutdown().await?;
-            // The peer ends the stream once it has heard that.
-            hears.read_u8().await.map(drop)
+            answer(&mut sender, Ok(())).await?;
+            sender.shutdown().await?;
+            // The peer closes the stream after that.
+            receiver.read_u8().await.map(drop)
         } else {
-            says.shutdown().await
+            sender.shutdown().await
         }
     };
-    // This end knows that both have everything, so no error matters any more.
+    // Both outputs have all data, so errors do not matter any more.
     let _ = ending.await;
     Ok(())
 }
 
-/// Whether the peer has taken everything, or that it cannot say it any more.
+/// Whether the output of the peer has taken all data. The inner error: its outcome has not arrived.
 ///
 /// # Errors
-/// With what the peer says if it has not.
+/// With the reason of the peer.
 fn taken(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Failure> {
     match outcome {
         Ok(Ok(())) => Ok(Ok(())),
@@ -171,7 +173,7 @@ fn taken(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Fail
 
 fn unknown(error: &io::Error) -> Failure {
     Failure::negative(format!(
-        "the connection ended before the peer had confirmed that everything arrived: {error}"
+        "the connection ended before the peer had confirmed that all data arrived: {error}"
     ))
 }
 

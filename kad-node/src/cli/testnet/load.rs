@@ -1,76 +1,116 @@
-//! Lookups of random points, and how long they take.
+//! Lookups, puts and gets in a test network, each checked against the known result.
 
+use std::fmt;
 use std::time::Instant;
 
-use anyhow::Context as _;
-use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use kad_core::{Key, NodeId};
-use rand::RngExt as _;
+use futures::future::LocalBoxFuture;
+use futures::stream::{self, StreamExt as _};
+use kad_core::record::{Content, immutable_key};
+use kad_core::{Key, NodeId, Parameters, ReplicaClass};
+use kad_node::{Node, PutOptions};
+use serde::Serialize;
 
-use super::measure::{self, Lookups, Times, cpu_ms_per_rpc, mean, per_second};
-use super::network::Network;
+use crate::cli::parse::millis;
 
-/// Batches of lookups that warm the connections up, at most.
-const MAX_WARM_UPS: usize = 20;
+/// Puts and gets in flight.
+const CONCURRENCY: usize = 32;
 
-/// Looks up random points from random nodes.
-pub(crate) async fn lookups(
-    network: &mut Network,
+/// Size of a value.
+const VALUE_BYTES: usize = 1024;
+
+/// The results of operations of one kind.
+#[derive(Debug, Serialize)]
+pub(super) struct Summary {
     count: usize,
-    concurrency: usize,
-) -> anyhow::Result<Lookups> {
-    let plan: Vec<(usize, Key)> = (0..count)
-        .map(|_| {
-            (
-                network.rng.random_range(0..network.nodes.len()),
-                Key::from_bytes(network.rng.random()),
-            )
-        })
-        .collect();
-    let before = network.totals().await?;
-    let (cpu, started) = (measure::cpu_time(), Instant::now());
-    let answers = stream::iter(plan).map(|(node, target)| {
-        let node = network.nodes[node].clone();
-        async move {
-            let started = Instant::now();
-            let closest = node.closest(target).await.context("a lookup failed")?;
-            let ids: Vec<NodeId> = closest.contacts.iter().map(|contact| contact.id).collect();
-            anyhow::Ok((node.id(), target, ids, started.elapsed(), closest.effort.requests))
-        }
-    });
-    let answers: Vec<_> = answers.buffer_unordered(concurrency).try_collect().await?;
-    let (took, cpu) = (started.elapsed(), measure::cpu_time() - cpu);
-    let after = network.totals().await?;
-
-    let exact = answers
-        .iter()
-        .filter(|(asker, target, ids, ..)| *ids == network.truth(*asker, *target))
-        .count();
-    let requests = after.requests - before.requests;
-    let mut times = Times::default();
-    answers.iter().for_each(|(.., took, _)| times.push(*took));
-    Ok(Lookups {
-        count,
-        concurrency,
-        per_second: per_second(count, took),
-        p50_ms: times.quantile_ms(0.5),
-        p90_ms: times.quantile_ms(0.9),
-        p99_ms: times.quantile_ms(0.99),
-        rpcs_mean: mean(answers.iter().map(|(.., requests)| f64::from(*requests))),
-        exact_share: measure::round(exact as f64 / count.max(1) as f64),
-        dialled: after.dialled - before.dialled,
-        cpu_ms_per_rpc: cpu_ms_per_rpc(cpu, requests),
-        rpcs_per_second: per_second(requests as usize, took),
-    })
+    pub(super) failed: usize,
+    p50_ms: f64,
+    p99_ms: f64,
 }
 
-/// Looks up at random until a batch needs no new connection.
-pub(crate) async fn warm_up(network: &mut Network) -> anyhow::Result<()> {
-    for _ in 0..MAX_WARM_UPS {
-        let batch = 4 * network.nodes.len();
-        if lookups(network, batch, 8).await?.dialled == 0 {
-            break;
-        }
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            count,
+            failed,
+            p50_ms,
+            p99_ms,
+        } = self;
+        write!(
+            f,
+            "{} of {count} correct, p50 {p50_ms:.0} ms, p99 {p99_ms:.0} ms",
+            count - failed
+        )
     }
-    Ok(())
+}
+
+/// Lookups, one at a time. Each has to return exactly the k closest of the other nodes.
+pub(super) async fn lookups(nodes: &[Node], count: usize) -> Summary {
+    let lookup = async |number: usize| {
+        let (node, target) = (&nodes[number % nodes.len()], key(number));
+        let mut closest: Vec<NodeId> = nodes.iter().map(Node::id).filter(|id| *id != node.id()).collect();
+        closest.sort_unstable_by_key(|id| id.distance(target));
+        closest.truncate(Parameters::default().k.into());
+        let found = node.closest(target).await;
+        found.is_ok_and(|found| found.contacts.iter().map(|contact| contact.id).eq(closest))
+    };
+    measure(count, 1, &|number| Box::pin(lookup(number))).await
+}
+
+/// Stores `count` values, and then reads them at other nodes.
+pub(super) async fn puts_then_gets(nodes: &[Node], count: usize) -> (Summary, Summary) {
+    let puts = measure(count, CONCURRENCY, &|number| put(nodes, number)).await;
+    (
+        puts,
+        measure(count, CONCURRENCY, &|number| get(nodes, number)).await,
+    )
+}
+
+/// Stores `count` new values while it reads those of [`puts_then_gets`], so that both meet nodes that have just died.
+pub(super) async fn puts_among_gets(nodes: &[Node], count: usize) -> (Summary, Summary) {
+    let (put, get) = (|number| put(nodes, count + number), |number| get(nodes, number));
+    tokio::join!(
+        measure(count, CONCURRENCY / 2, &put),
+        measure(count, CONCURRENCY / 2, &get)
+    )
+}
+
+/// Resolves to whether the result was correct.
+type Operation<'a> = LocalBoxFuture<'a, bool>;
+
+fn put(nodes: &[Node], number: usize) -> Operation<'_> {
+    let node = &nodes[number % nodes.len()];
+    Box::pin(async move { node.put(value(number), PutOptions::default()).await.is_ok() })
+}
+
+fn get(nodes: &[Node], number: usize) -> Operation<'_> {
+    let node = &nodes[(number + nodes.len() / 2) % nodes.len()];
+    Box::pin(
+        async move { matches!(node.get(key(number)).await, Ok(Some(found)) if found.bytes == value(number)) },
+    )
+}
+
+fn value(number: usize) -> Vec<u8> {
+    format!("{number:VALUE_BYTES$}").into_bytes()
+}
+
+fn key(number: usize) -> Key {
+    immutable_key(Content::Plain(ReplicaClass::All), &value(number))
+}
+
+/// Runs operations number 0 to `count`, which is at least 1.
+async fn measure<'a>(count: usize, concurrency: usize, start: &dyn Fn(usize) -> Operation<'a>) -> Summary {
+    let timed = stream::iter(0..count).map(async |number| {
+        let began = Instant::now();
+        let is_correct = start(number).await;
+        (began.elapsed(), is_correct)
+    });
+    let mut results: Vec<_> = timed.buffer_unordered(concurrency).collect().await;
+    results.sort_unstable();
+    let percentile = |percent: usize| millis(results[(count * percent).div_ceil(100) - 1].0);
+    Summary {
+        count,
+        failed: results.iter().filter(|(_, is_correct)| !is_correct).count(),
+        p50_ms: percentile(50),
+        p99_ms: percentile(99),
+    }
 }

@@ -4,8 +4,8 @@ use kad_core::{MAX_BULK, Prefix, Record};
 
 use super::Numbered;
 
-/// Bytes of records in one bulk. The caller is notified of each bulk when it is stored: every 1.4 seconds over an uplink
-/// of 6 Mbit/s.
+/// Bytes of records in one bulk. The caller is notified of each bulk when it is stored: every 1.4 seconds over an
+/// uplink of 6 Mbit/s.
 const MAX_BULK_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new bulk at each region boundary and where the limits of a query are reached.
@@ -35,7 +35,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::driver::unix_now;
+    use crate::clock::unix_now;
 
     fn record(number: u64, bytes: usize) -> Numbered {
         let parameters = Parameters::default();

@@ -9,7 +9,7 @@ use kad_net::WireAddress;
 use kad_net::wire::announcement::{announce, without_address};
 
 use super::super::Node;
-use crate::driver::unix_now;
+use crate::clock::unix_now;
 
 /// Signs announcements, or withdrawals of announcements, that differ only in their key.
 pub(in super::super) struct Announcer {

@@ -10,7 +10,7 @@ use super::*;
 const ALICE: Source = Source::new(1);
 const BOB: Source = Source::new(2);
 
-/// What somebody provides: it lies where it is wanted.
+/// A provider record, which can be placed at any key.
 fn lying_at(key: Key) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
@@ -31,12 +31,8 @@ fn far_from(node: NodeId, nth: u64) -> Key {
 
 const fn from(record: &Record, source: Source) -> Put<'_> {
     Put {
-        record,
-        expected: None,
-        due: NOW,
-        own: false,
         source,
-        sender: None,
+        ..Put::new(record, NOW)
     }
 }
 
@@ -63,7 +59,7 @@ fn bytes<'a>(records: impl IntoIterator<Item = &'a (Record, Source)>) -> u64 {
 }
 
 #[test]
-fn what_the_same_batch_removed_costs_a_flush_at_most() {
+fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
     let node = NodeId::default();
     let held: Vec<_> = (0..1500)
         .map(|nth| (lying_at(far_from(node, nth)), ALICE))
@@ -90,7 +86,7 @@ fn what_the_same_batch_removed_costs_a_flush_at_most() {
 }
 
 #[test]
-fn small_records_at_the_edge_do_not_keep_out_what_is_large() {
+fn a_large_record_fits_although_the_farthest_records_are_small() {
     let newcomer = record(1000, 60_000);
     let node = newcomer.key().to_node_id();
     let large = (0..10).map(|number| (record(number, 60_000), ALICE));
@@ -121,7 +117,7 @@ fn small_records_at_the_edge_do_not_keep_out_what_is_large() {
 }
 
 #[test]
-fn as_many_small_records_as_may_go_for_one_are_given_up_where_they_make_enough_room() {
+fn a_put_evicts_the_maximum_number_of_records_if_that_suffices() {
     let small = record(0, 8);
     // The largest value that fits into their place.
     let header = small.as_bytes().len() - 8;
@@ -143,7 +139,7 @@ fn as_many_small_records_as_may_go_for_one_are_given_up_where_they_make_enough_r
 }
 
 #[test]
-fn a_store_above_lowered_limits_takes_what_is_nearer_and_does_not_grow() {
+fn a_store_beyond_lowered_limits_takes_nearer_records_without_growing() {
     let newcomer = record(1000, 400);
     let records: Vec<_> = (0..200).map(|number| (record(number, 100), ALICE)).collect();
     let base = holding(&records);
@@ -172,7 +168,7 @@ fn a_store_above_lowered_limits_takes_what_is_nearer_and_does_not_grow() {
 }
 
 #[test]
-fn what_leaves_is_found_at_once_wherever_it_lies() {
+fn a_record_to_evict_is_found_in_two_reads() {
     let newcomer = record(1000, 8);
     let node = newcomer.key().to_node_id();
     let mut records: Vec<_> = (0..500).map(|number| (record(number, 8), BOB)).collect();
@@ -228,13 +224,17 @@ fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     for n in 0..2400u16 {
         send(at(hostile((n % 60) as u8)), 0);
     }
+    // The same junk by way of repair.
+    for _ in 0..1000 {
+        send(Source::UNKNOWN, 0);
+    }
     (0..30).map(|n| store.totals.of(honest(n)).records).collect()
 }
 
 #[test]
-fn junk_from_sixty_address_groups_leaves_the_honest_their_even_share() {
+fn records_from_sixty_hostile_address_groups_leave_honest_ones_their_even_share() {
     let left = left_of_honest(|n| [66, n, 0, 1].into());
-    assert!(left.iter().all(|left| *left >= 1000 / 90), "{left:?}");
+    assert!(left.iter().all(|left| *left >= 1000 / 91), "{left:?}");
     let one_provider = left_of_honest(|n| Ipv6Addr::new(0x2a00, 1, n.into(), 0, 0, 0, 0, 1).into());
     assert_eq!(
         one_provider, [20; 30],

@@ -1,7 +1,7 @@
-"""Hostile peers for real daemons: they connect from many addresses, answer as a test wants, and flood.
+"""Malicious peers for real daemons, with many addresses, any answers, and floods.
 
-internet.py  the daemons that are attacked, at public addresses, and what honest clients notice
-peers.py     connections from addresses of the attacker's choice, and nodes with answers of their own
-stores.py    what hostile peers store at nodes, and read from them
-floods.py    attacks that go on while others use the network
+internet.py  the attacked daemons at public addresses, and measurements of honest clients
+peers.py     connections from any address, and nodes with any answers
+stores.py    records that malicious peers store and read
+floods.py    attacks during regular use of the network
 """

@@ -51,7 +51,7 @@ class Flood:
             _, left = await asyncio.wait(left, timeout=1)
 
     async def settle(self, held: int, seconds: float) -> None:
-        """Waits until so many connections are held, but not longer than this."""
+        """Waits until this number of connections is open, up to a time limit."""
         until = time.monotonic() + seconds
         while self.held < held and time.monotonic() < until:
             await asyncio.sleep(0.1)
@@ -66,7 +66,7 @@ class Flood:
         self.bytes += len(packet)
 
     async def pause(self, peer: Peer, seconds: float) -> None:
-        """Waits so long, or until the connection has ended."""
+        """Waits for some seconds, or until the connection has ended."""
         await asyncio.wait([asyncio.ensure_future(peer.wait_closed())], timeout=seconds)
 
     async def dial(self, to: Socket, source: str, **options: bool) -> Peer:
@@ -126,7 +126,7 @@ def repeat(to: Socket, source: str, frame: bytes, at_once: int = 1) -> Attack:
 
 
 def send_from(source: str, to: Socket, packet: bytes) -> None:
-    """Sends one packet that says it comes from this address."""
+    """Sends a packet with this source address."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender:
         # Lets root send from addresses that this host does not have.
         sender.setsockopt(socket.SOL_IP, IP_TRANSPARENT, 1)

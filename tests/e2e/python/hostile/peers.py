@@ -32,7 +32,7 @@ Contacts = Callable[[bytes], list[Contact]]
 
 @dataclass(frozen=True)
 class Late:
-    """An answer that is sent after so many seconds."""
+    """An answer that is sent after a delay in seconds."""
 
     answer: wire.Answer
     seconds: float
@@ -129,7 +129,7 @@ class Peer(Connection):
 
 
 class Node:
-    """A node that others can dial. `on_event` sees what QUIC says of each connection before it is dealt with."""
+    """A node that accepts connections. `on_event` gets each QUIC event before it is handled."""
 
     def __init__(
         self,
@@ -158,7 +158,7 @@ class Node:
 
     @property
     def bootstrap(self) -> str:
-        """How others are told of this one: ID@HOST:PORT."""
+        """Its bootstrap address: ID@HOST:PORT."""
         (socket,) = self.contact.address
         return f"{self.contact.id.hex()}@{socket.ip}:{socket.port}"
 

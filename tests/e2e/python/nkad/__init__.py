@@ -1,7 +1,6 @@
-"""A read-only client of Nautilus KAD, written from docs/protocol.md alone.
+"""A client of Nautilus KAD, written from docs/protocol.md alone, which shows that the document is complete.
 
-It exists to show that the document is enough: what it says twice, in Rust and here, must agree on the wire.
-It does not serve: it answers no requests, keeps no routing table and stores nothing for others.
+It runs in client mode only: it answers no requests, and has no routing table and no store.
 
 wire.py       sections 3 to 7: frames and messages, bytes to values and back
 records.py    sections 1 and 8: hashes, keys, networks, records and their verification

@@ -75,13 +75,13 @@ class Client:
     async def find_node(self, contact: Contact, target: bytes) -> list[Contact]:
         return (await self._ask(contact, FindNode(target), wire.Nodes)).contacts
 
-    async def card_at(self, contact: Contact, node: bytes) -> Mutable | None:
-        """The card of a node, if this one holds it."""
-        nodes: wire.Nodes = await self._ask(contact, FindNode(node, wants_card=True), wire.Nodes)
-        if nodes.card is None:
+    async def peer_record_at(self, contact: Contact, node: bytes) -> Mutable | None:
+        """The peer record of a node, if this one stores it."""
+        nodes: wire.Nodes = await self._ask(contact, FindNode(node, wants_peer_record=True), wire.Nodes)
+        if nodes.peer_record is None:
             return None
         question = FindValue(node, RecordKind.MUTABLE)
-        return self._check_found(wire.WireRecord(0, nodes.card), question)
+        return self._check_found(wire.WireRecord(0, nodes.peer_record), question)
 
     async def store_at(self, contact: Contact, *entries: Entry) -> list[tuple[int, int]]:
         stored: Stored = await self._ask(contact, wire.Store(list(entries)), Stored)
@@ -96,13 +96,13 @@ class Client:
         is_page = question.record_kind == RecordKind.PROVIDER
         if len(found) > 1 and not is_page:
             raise BadAnswer("more than one record in a slot")
-        turns = [question.turn_of(records.node_id(record.provider)) for record in found if isinstance(record, Provider)]
+        turns = [question.page_position(records.node_id(record.provider)) for record in found if isinstance(record, Provider)]
         if any(turn <= before for before, turn in zip(turns, turns[1:])):
             raise BadAnswer("providers out of their order")
         if values.next is not None:
             if not is_page or values.next == question.after:
                 raise BadAnswer("a page that does not advance")
-            if turns and question.turn_of(values.next) < turns[-1]:
+            if turns and question.page_position(values.next) < turns[-1]:
                 raise BadAnswer("a page that leads back")
         return found, values
 
@@ -230,7 +230,7 @@ class Client:
         newest: dict[bytes, Provider] = {}
         # Anywhere, or those with the smallest ids would be found most.
         start = secrets.token_bytes(32)
-        turn = FindValue(key, RecordKind.PROVIDER, after=start).turn_of
+        turn = FindValue(key, RecordKind.PROVIDER, after=start).page_position
 
         async def ask(contact: Contact) -> list[Contact]:
             contacts: list[Contact] = []

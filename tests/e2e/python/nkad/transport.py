@@ -31,7 +31,7 @@ CLOSING_SECONDS = 2.0
 
 
 class Unreachable(Exception):
-    """No connection: nobody answers, the handshake failed, or somebody else is there."""
+    """No connection: no answer, a failed handshake, or another node at this address."""
 
     def __init__(self, text: str, error_code: int | None = None) -> None:
         super().__init__(text)
@@ -76,7 +76,7 @@ def _told(socket: wire.Socket) -> tuple:
 
 
 def configuration(identity: Identity, network: Network, is_client: bool = True) -> QuicConfiguration:
-    """What a node of this network says in its handshakes."""
+    """The handshake data of this network."""
     return QuicConfiguration(
         is_client=is_client,
         alpn_protocols=[network.alpn],
@@ -102,7 +102,7 @@ class Connection(QuicConnectionProtocol):
     async def open(
         cls, socket: wire.Socket, identity: Identity, network: Network, expected_id: bytes | None = None
     ) -> Connection:
-        """Connects, and proves who is there. Raises Unreachable, also when it is not `expected_id`."""
+        """Connects, and verifies the identity of the peer. Raises Unreachable, also if it is not `expected_id`."""
         connection = await cls.open_with(configuration(identity, network), socket)
         if expected_id is not None and connection.peer_id != expected_id:
             await connection.end()
@@ -203,7 +203,7 @@ class Connection(QuicConnectionProtocol):
                 future.set_result(bytes(data))
 
     def _refuse_stream(self, stream: int) -> None:
-        """We serve nobody: a stream that the peer opens is reset."""
+        """Resets streams that the peer opens: this is a client."""
         opened_by_peer, one_way = stream & 1, stream & 2
         if opened_by_peer and not one_way and self._quic._stream_can_send(stream):
             self._quic.reset_stream(stream, 0)

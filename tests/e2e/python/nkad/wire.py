@@ -31,9 +31,9 @@ REPLICA_CLASSES = 3
 PARTS = 16
 MAX_EXTENSIONS = 16
 MAX_EXTENSION_BYTES = 4096
-MAX_CARD_BYTES = 2048
+MAX_PEER_RECORD_BYTES = 2048
 
-EXTENSION_CARD = 1
+EXTENSION_PEER_RECORD = 1
 
 
 class Malformed(Exception):
@@ -406,7 +406,7 @@ class Pong:
 class FindNode:
     KIND: ClassVar[int] = 0x02
     target: bytes
-    wants_card: bool = False
+    wants_peer_record: bool = False
 
     def write(self, to: Writer) -> None:
         to.fixed(self.target)
@@ -417,17 +417,17 @@ class FindNode:
 
     @property
     def extensions(self) -> dict[int, bytes]:
-        return {EXTENSION_CARD: b""} if self.wants_card else {}
+        return {EXTENSION_PEER_RECORD: b""} if self.wants_peer_record else {}
 
     def with_extensions(self, known: dict[int, bytes]) -> FindNode:
-        return replace(self, wants_card=EXTENSION_CARD in known)
+        return replace(self, wants_peer_record=EXTENSION_PEER_RECORD in known)
 
 
 @dataclass(frozen=True)
 class Nodes:
     KIND: ClassVar[int] = 0x82
     contacts: list[Contact]
-    card: bytes | None = None
+    peer_record: bytes | None = None
 
     def write(self, to: Writer) -> None:
         write_contacts(to, self.contacts)
@@ -438,13 +438,13 @@ class Nodes:
 
     @property
     def extensions(self) -> dict[int, bytes]:
-        return {} if self.card is None else {EXTENSION_CARD: self.card}
+        return {} if self.peer_record is None else {EXTENSION_PEER_RECORD: self.peer_record}
 
     def with_extensions(self, known: dict[int, bytes]) -> Nodes:
-        card = known.get(EXTENSION_CARD)
-        if card is not None and len(card) > MAX_CARD_BYTES:
-            raise Malformed("a card that is too large")
-        return replace(self, card=card)
+        peer_record = known.get(EXTENSION_PEER_RECORD)
+        if peer_record is not None and len(peer_record) > MAX_PEER_RECORD_BYTES:
+            raise Malformed("a peer record that is too large")
+        return replace(self, peer_record=peer_record)
 
 
 @dataclass(frozen=True)
@@ -456,7 +456,7 @@ class FindValue:
     min_seq: int = 0
     after: bytes | None = None
 
-    def turn_of(self, provider: bytes) -> tuple[bool, bytes]:
+    def page_position(self, provider: bytes) -> tuple[bool, bytes]:
         """Where a provider comes in a page: behind `after`, and then round from the smallest id on."""
         return (self.after is not None and provider <= self.after, provider)
 
@@ -758,7 +758,7 @@ def read_extensions(source: Reader) -> dict[int, bytes]:
         number = source.u16()
         content = source.list_of_bytes(MAX_EXTENSION_BYTES - payload)
         payload += len(content)
-        if number == EXTENSION_CARD:
+        if number == EXTENSION_PEER_RECORD:
             if number in known:
                 raise Malformed("an extension is there twice")
             known[number] = content

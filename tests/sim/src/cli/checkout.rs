@@ -1,10 +1,9 @@
-//! Where the files of the project are that the command reads and writes.
+//! Locates the project files that the command reads and writes.
 
 use std::env;
 use std::path::{Path, PathBuf};
 
-/// A file of the project, by its path from the root: of the checkout that this command is run in, or else of the one
-/// that it was built from.
+/// Resolves `path` against the root of the current checkout, or else of the one that the command was built from.
 pub(crate) fn file(path: &str) -> PathBuf {
     root().join(path)
 }

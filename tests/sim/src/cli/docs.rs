@@ -1,4 +1,4 @@
-//! `kad-sim docs`: the newest figures, as they stand in `docs/simulation.md`.
+//! `kad-sim docs`: writes the latest saved results into `docs/simulation-results.md`.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,10 @@ use super::{checkout, replace};
   kad-sim run hop-law --save && kad-sim docs
   kad-sim docs --check")]
 pub(crate) struct Args {
-    /// Where figures are that 'kad-sim run --save' kept [default: tests/sim/results]
+    /// Folder with the results of 'kad-sim run --save' [default: tests/sim/results]
     #[arg(long, value_name = "DIR")]
     results: Option<PathBuf>,
-    /// The document to write into [default: docs/simulation.md]
+    /// Document to update [default: docs/simulation-results.md]
     #[arg(long, value_name = "FILE")]
     document: Option<PathBuf>,
     /// Write nothing; exit with 1 if the document is out of date
@@ -29,11 +29,11 @@ pub(crate) struct Args {
     check: bool,
 }
 
-/// What is between the two is this command's.
+/// Markers around the generated part of the document.
 const BEGIN: &str = "<!-- figures: 'kad-sim docs' writes from here -->";
 const END: &str = "<!-- figures: to here -->";
 
-/// A file larger than this is no kept result: one has a few KB, more with many seeds.
+/// Limit for a file with a result, which has a few KB, and more with many seeds.
 const MAX_BYTES: u64 = 64 << 20;
 
 pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
@@ -44,8 +44,8 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
     let document = args
         .document
         .clone()
-        .unwrap_or_else(|| checkout::file("docs/simulation.md"));
-    // Where nobody has kept anything, there is nothing to show.
+        .unwrap_or_else(|| checkout::file("docs/simulation-results.md"));
+    // Without saved results, the tables are empty.
     let results = match args.results.is_some() || folder.is_dir() {
         true => read_all(&folder)?,
         false => Vec::new(),
@@ -84,11 +84,11 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
     ))
 }
 
-/// All kept results, in the order of the experiments' numbers and then of the nodes.
+/// All saved results, ordered by the number of the experiment and then of nodes.
 fn read_all(folder: &Path) -> Result<Vec<(&'static Experiment, Figures)>, Failure> {
     let unreadable = |path: &Path, why: &dyn std::fmt::Display| {
         Failure::usage(format!(
-            "the results in {} cannot be used: {why}; name another folder with --results, or keep a result anew with \
+            "the results in {} cannot be used: {why}; name another folder with --results, or save a new result with \
              'kad-sim run --save'",
             path.display()
         ))
@@ -121,7 +121,7 @@ fn read(path: &Path) -> io::Result<Figures> {
     Ok(serde_json::from_slice(&fs::read(path)?)?)
 }
 
-/// What stands between the two marks.
+/// The generated part of the document.
 fn figures(results: &[(&'static Experiment, Figures)]) -> String {
     let mut text = String::new();
     // Writing to a string does not fail.
@@ -132,11 +132,11 @@ fn figures(results: &[(&'static Experiment, Figures)]) -> String {
     text
 }
 
-/// All experiments, one a row for each number of nodes that was run.
+/// All experiments, with one row for each number of nodes that was run.
 fn overview(text: &mut String, results: &[(&'static Experiment, Figures)]) -> std::fmt::Result {
     writeln!(
         text,
-        "\n| # | experiment | nodes | targets met | wall | memory at the peak | events/s |"
+        "\n| # | experiment | nodes | targets met | duration | peak memory | events/s |"
     )?;
     writeln!(text, "|---|---|---|---|---|---|---|")?;
     for experiment in ALL {
@@ -169,7 +169,7 @@ fn overview(text: &mut String, results: &[(&'static Experiment, Figures)]) -> st
     Ok(())
 }
 
-/// One run with all of its figures.
+/// One run with all of its results.
 fn section(text: &mut String, experiment: &Experiment, run: &Figures) -> std::fmt::Result {
     let nodes = grouped(run.nodes as u64);
     writeln!(

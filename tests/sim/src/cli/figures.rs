@@ -1,4 +1,4 @@
-//! What a run found, as programs read it, as it is kept, and as people read it.
+//! The results of a run, as JSON and as text.
 
 use std::fmt::{self, Write as _};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table;
 
-/// The object that `--json` prints and `--save` keeps.
+/// The object that `--json` prints and `--save` writes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Figures {
     pub(crate) experiment: String,
@@ -26,9 +26,9 @@ pub(crate) struct Figures {
     pub(crate) peak_rss_mib: f64,
     /// Messages that arrived and the like; timers are not counted.
     pub(crate) events: u64,
-    /// For each second of one thread.
+    /// Events per second of thread time.
     pub(crate) events_per_s: f64,
-    /// Each seed for itself, if there are several.
+    /// The results of each seed, if there are several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) per_seed: Vec<SeedFigures>,
 }
@@ -87,7 +87,7 @@ impl Bound {
         })
     }
 
-    /// Whether whatever is within this one is within the other as well.
+    /// Whether this bound is at least as strict as `other`.
     pub(crate) fn is_within(self, other: Self) -> bool {
         let above = other
             .at_least
@@ -110,7 +110,7 @@ impl From<Target> for Bound {
     }
 }
 
-/// As a target is shown to people.
+/// Formats the bound like a target.
 impl fmt::Display for Bound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.at_least, self.at_most) {
@@ -123,7 +123,7 @@ impl fmt::Display for Bound {
 }
 
 impl Figures {
-    /// Of runs in the order of their seeds, the first of which is `seed`.
+    /// Summarises runs given in seed order, starting at `seed`.
     pub(crate) fn new(
         experiment: &str,
         nodes: usize,
@@ -161,7 +161,7 @@ impl Figures {
         self.rows.iter().find(|row| row.metric == metric)
     }
 
-    /// Whether the seeds of this run are among those of a run with these.
+    /// Whether this run includes all of the given seeds.
     pub(crate) fn covers(&self, seed: u64, seeds: usize) -> bool {
         let last = |seed: u64, seeds: usize| u128::from(seed) + seeds as u128;
         self.seed <= seed && last(seed, seeds) <= last(self.seed, self.seeds)
@@ -193,7 +193,7 @@ impl Figures {
         )
     }
 
-    /// The table, the notes and what it took, for people.
+    /// Formats the table, the notes and the cost.
     pub(crate) fn text(&self, headline: &str) -> String {
         let compares = |row: &RowFigures| row.reference.is_some() || row.target.is_some();
         let table = if self.rows.iter().any(compares) {
@@ -286,12 +286,12 @@ fn hash(trace: u64) -> String {
     format!("{trace:016x}")
 }
 
-/// JSON knows neither NaN nor infinity.
+/// JSON has neither NaN nor infinity.
 fn finite(number: f64) -> Option<f64> {
     number.is_finite().then_some(number)
 }
 
-/// Three digits after the point: nobody reads more.
+/// Rounds to three decimal places.
 fn rounded(number: f64) -> f64 {
     (number * 1e3).round() / 1e3
 }

@@ -1,4 +1,4 @@
-//! `kad-sim list`.
+//! `kad-sim list`: lists the experiments.
 
 use kad_sim::experiments::{ALL, Experiment};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use super::table;
   kad-sim list
   for name in $(kad-sim list --names); do kad-sim run $name --small; done")]
 pub(crate) struct Args {
-    /// Only their names, one a line
+    /// Print only the names, one per line
     #[arg(long)]
     names: bool,
 }

@@ -1,10 +1,9 @@
-//! What this machine has: memory and processors.
+//! The memory and processors of the host.
 
 use std::fs;
 use std::thread::available_parallelism;
 
-/// Bytes of memory that programs may still take: what the kernel says is available, or the limit of the container if
-/// that is less. `None` where the system does not say.
+/// Available memory in bytes: the kernel's figure, capped by the container's limit. `None` if unknown.
 pub(crate) fn available_memory() -> Option<u64> {
     let system = kib("/proc/meminfo", "MemAvailable:");
     // Where there is no limit, the file says "max" or is not there.
@@ -16,7 +15,7 @@ pub(crate) fn available_memory() -> Option<u64> {
     }
 }
 
-/// The most memory that this process ever had, in bytes; 0 where the system does not say.
+/// The peak memory of this process in bytes; 0 if unknown.
 pub(crate) fn peak_memory() -> u64 {
     kib("/proc/self/status", "VmHWM:").unwrap_or(0)
 }
@@ -26,7 +25,7 @@ pub(crate) fn cores() -> usize {
     available_parallelism().map_or(1, usize::from)
 }
 
-/// A line of a file of the kernel that says so many kB.
+/// Reads a field that a kernel file gives in kB.
 fn kib(file: &str, field: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;

@@ -1,13 +1,12 @@
-//! Targets that were met once. `kad-sim run` fails where one of them is missed again.
+//! Regression check: `kad-sim run` fails if it misses a target that was met before.
 //!
-//! The file `tests/sim/met.toml` has a table for each experiment and number of nodes, and in it a line for each metric:
-//! the bound, and the seeds over which the mean was within it. A run is compared with a line if it has the same number
-//! of nodes and its seeds include those of the line: these very runs then met the target once, and more seeds only make
-//! the mean steadier. Runs with other seeds are not compared, because chance alone could make them miss what is met by
-//! a hair.
+//! `tests/sim/met.toml` has a table per experiment and number of nodes, with a line per metric: the bound, and the
+//! seeds whose mean met it. A run is compared with a line if it has the same number of nodes and includes the line's
+//! seeds; more seeds only steady the mean. Other runs are not compared, because noise could make them miss a narrowly
+//! met target.
 //!
-//! The bound stands in the file, so that a target that is loosened in the code does not hide a loss. `--record` adds
-//! lines and makes bounds stricter; nothing but an editor removes or loosens one.
+//! The file stores the bound, so loosening a target in the code cannot hide a regression. `--record` adds lines and
+//! tightens bounds. To remove or loosen one, edit the file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -31,23 +30,23 @@ struct Entry {
     at_most: Option<f64>,
     seed: u64,
     seeds: usize,
-    /// What it was when it was recorded, for people.
+    /// The result when it was recorded, for information only.
     result: f64,
 }
 
-/// How a run stands to the targets that were met once.
+/// The comparison of a run with the recorded targets.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Comparison {
-    /// A sentence for each one that is lost.
+    /// One message per regression.
     pub(crate) lost: Vec<String>,
     /// How many were compared.
     pub(crate) compared: usize,
-    /// How many were not, because the run has not their seeds.
+    /// Targets skipped because the run lacks their seeds.
     pub(crate) skipped: usize,
 }
 
 impl Comparison {
-    /// What was compared, for people; nothing if there was nothing to compare.
+    /// Describes the comparison; empty if there was nothing to compare.
     pub(crate) fn told(&self) -> Vec<String> {
         let mut told = Vec::new();
         if self.compared > 0 {
@@ -151,8 +150,7 @@ impl Met {
         comparison
     }
 
-    /// Adds the targets that a run meets, and says how many there were to add. One that is there stays, unless the run
-    /// meets a stricter one.
+    /// Records the targets that a run meets and returns how many were added. Only a stricter bound replaces an entry.
     pub(crate) fn record(&mut self, run: &Figures) -> usize {
         let mut added = 0;
         for row in run.rows.iter().filter(|row| row.met == Some(true)) {
@@ -178,7 +176,7 @@ impl Met {
         added
     }
 
-    /// Writes the file, in one step.
+    /// Writes the file atomically.
     pub(crate) fn write(&self, path: &Path) -> io::Result<()> {
         replace::write(path, self.text().as_bytes())
     }

@@ -29,7 +29,7 @@ const LETTERS: usize = 32;
 const MARKED: usize = 24;
 const FONT: &str = "sans-serif";
 
-/// Colours that people with any colour vision tell apart (Okabe and Ito 2008), yellow being too faint for a line.
+/// A colour-blind-safe palette (Okabe and Ito 2008), without yellow, which is too faint for a line.
 const COLOURS: [RGBColor; 7] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
@@ -43,7 +43,7 @@ const COLOURS: [RGBColor; 7] = [
 /// Draws all charts below a title and a line about them.
 ///
 /// # Errors
-/// What the library says; it writes into memory, so only a bug can be the cause.
+/// The plotting library's error. It writes into memory, so only a bug can be the cause.
 pub(crate) fn draw(title: &str, about: &str, charts: &[Chart]) -> Result<String, String> {
     let size = (WIDTH, HEADING + charts.iter().map(height).sum::<u32>());
     let mut svg = String::new();
@@ -176,13 +176,13 @@ fn lines(name: &str) -> Vec<String> {
     lines
 }
 
-/// The points that have a place on paper.
+/// The points that can be plotted.
 fn drawable(curve: &Curve, log_x: bool) -> Vec<(f64, f64)> {
-    let has_place = |&(x, y): &(f64, f64)| x.is_finite() && y.is_finite() && (!log_x || x > 0.0);
-    curve.points.iter().copied().filter(has_place).collect()
+    let has_reservation = |&(x, y): &(f64, f64)| x.is_finite() && y.is_finite() && (!log_x || x > 0.0);
+    curve.points.iter().copied().filter(has_reservation).collect()
 }
 
-/// From the smallest to the largest, which are never the same; `None` of nothing.
+/// The range of the values, never of zero width; `None` if there are none.
 fn span(values: impl Iterator<Item = f64>) -> Option<Range<f64>> {
     let ends = values.fold(None, |ends: Option<(f64, f64)>, value| {
         let (low, high) = ends.unwrap_or((value, value));
@@ -191,7 +191,7 @@ fn span(values: impl Iterator<Item = f64>) -> Option<Range<f64>> {
     let (low, high) = ends?;
     Some(match low < high {
         true => low..high,
-        // One point, and something of the paper on each side.
+        // Pads a single value on both sides.
         false => low - low.abs().max(1.0) / 2.0..high + high.abs().max(1.0) / 2.0,
     })
 }

@@ -1,4 +1,4 @@
-//! Progress on standard error, for a person at a terminal and nobody else.
+//! Progress bars on standard error, shown only on a terminal.
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kad_sim::experiments::Progress;
@@ -7,12 +7,12 @@ use kad_sim::experiments::Progress;
 #[derive(Debug)]
 pub(crate) struct Bars {
     all: MultiProgress,
-    /// Whether there is one seed only, so that nobody has to be told which.
+    /// Whether there is only one seed, so the bar need not name it.
     one: bool,
 }
 
 impl Bars {
-    /// Bars for so many seeds; none if the output is for a program.
+    /// Creates the bars for `seeds` runs; `quiet` hides them.
     pub(crate) fn new(seeds: usize, quiet: bool) -> Self {
         // It draws nothing if standard error is no terminal.
         let target = if quiet {

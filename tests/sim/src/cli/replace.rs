@@ -1,4 +1,4 @@
-//! Files that appear whole or not at all.
+//! Atomic file writes.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -7,16 +7,16 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
-/// Tries whether a file could be written, and leaves nothing behind.
+/// Checks that a file can be written, leaving nothing behind.
 ///
 /// # Errors
-/// Why it cannot.
+/// If the file cannot be written.
 pub(crate) fn probe(path: &Path) -> io::Result<()> {
     let path = real(path)?;
     beside(&path).map(drop)
 }
 
-/// Writes a file, or replaces it in one step: whoever reads it meanwhile sees the old one or the new one.
+/// Writes or replaces a file atomically: readers see either the old or the new content.
 ///
 /// # Errors
 /// The file is then as it was.
@@ -41,7 +41,7 @@ fn real(path: &Path) -> io::Result<PathBuf> {
     fs::canonicalize(path)
 }
 
-/// A file without a place in the same folder, which is gone when it is dropped.
+/// Creates a temporary file in the same folder; it is deleted on drop.
 fn beside(path: &Path) -> io::Result<NamedTempFile> {
     if path.file_name().is_none() {
         return Err(io::Error::other("it has no name"));
@@ -50,7 +50,7 @@ fn beside(path: &Path) -> io::Result<NamedTempFile> {
         Some(folder) if folder != Path::new("") => folder,
         _ => Path::new("."),
     };
-    // Readable as any new file is; the process's mask has the last word.
+    // The usual permissions of a new file, subject to the umask.
     let permissions = Permissions::from_mode(0o666);
     tempfile::Builder::new()
         .prefix(".kad-sim-")

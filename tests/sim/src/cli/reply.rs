@@ -1,4 +1,4 @@
-//! What a command says at its end: an answer on standard output, or one sentence on standard error.
+//! The outcome of a command: a result on standard output, or one sentence on standard error.
 
 use std::io::{self, Write as _};
 use std::process::ExitCode;
@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 
 /// Exit status: a target is lost, or something is out of date.
 const NEGATIVE: u8 = 1;
-/// Exit status: it could not even be tried.
+/// Exit status: invalid usage or input.
 pub(crate) const USAGE: u8 = 2;
 
-/// The outcome of a command that did what it was told.
+/// The outcome of a command that ran to completion.
 #[derive(Debug)]
 pub(crate) struct Answer {
     code: u8,
@@ -20,7 +20,7 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
-    /// The same thing for a program and for a person; an empty text prints nothing.
+    /// Takes the result as JSON and as text; an empty text prints nothing.
     pub(crate) const fn new(json: Value, text: String) -> Self {
         Self {
             code: 0,
@@ -30,8 +30,7 @@ impl Answer {
         }
     }
 
-    /// The same, of something that did not hold: these sentences, on standard error, say what. As it is if there is
-    /// none.
+    /// Marks the result as negative unless `sentences` is empty. They are printed on standard error.
     pub(crate) fn negative(self, sentences: Vec<String>) -> Self {
         let code = if sentences.is_empty() { self.code } else { NEGATIVE };
         Self {
@@ -57,13 +56,13 @@ impl Answer {
     }
 }
 
-/// One line, or several, on standard output. A reader that has gone away wants no more, which is no error.
+/// Prints to standard output. A closed pipe is not an error.
 pub(crate) fn line(text: &str) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
-/// Nobody is left to be told if this fails.
+/// A failure to print cannot be reported.
 fn error(sentence: &str) {
     let _ = writeln!(io::stderr(), "error: {sentence}");
 }
@@ -76,7 +75,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// It was tried and did not hold.
+    /// The command ran, with a negative result.
     pub(crate) fn negative(sentence: impl Into<String>) -> Self {
         Self {
             code: NEGATIVE,

@@ -1,4 +1,4 @@
-//! `kad-sim run`: everything that can be wrong is found before the run begins.
+//! `kad-sim run`: validates all input, then runs an experiment or scenario.
 
 mod outputs;
 mod room;
@@ -32,38 +32,38 @@ const MAX_SEEDS: u64 = 100_000;
 
 Exit status 1 if a target that was once met with these nodes and seeds (tests/sim/met.toml) is missed.")]
 pub(crate) struct Args {
-    /// An experiment that 'kad-sim list' names, or a scenario file that ends in .toml
+    /// An experiment from 'kad-sim list', or a scenario file ending in .toml
     #[arg(value_name = "EXPERIMENT")]
     subject: String,
-    /// How many nodes [default: those of the full experiment]
+    /// Number of nodes [default: that of the full experiment]
     #[arg(long, value_name = "N", conflicts_with = "small")]
     nodes: Option<u64>,
-    /// As few nodes as continuous integration takes
+    /// Use the small network size of continuous integration
     #[arg(long)]
     small: bool,
-    /// What all chance comes from; the same seed gives the same run
+    /// Random seed; the same seed gives the same run
     #[arg(long, value_name = "S", default_value_t = 1)]
     seed: u64,
-    /// How many seeds to run, from the first on; figures are means over them
+    /// Number of consecutive seeds to run; results are means over them
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=MAX_SEEDS))]
     seeds: u64,
     /// Put the nodes behind access lines with a rate and a queue: adsl, cable, fibre, mobile, satellite, or mixed
-    /// [default: links that carry any number of bytes at a time]
+    /// [default: unlimited bandwidth]
     #[arg(long, value_name = "LINES", conflicts_with_all = ["save", "record"])]
     lines: Option<Lines>,
-    /// How many seeds to run at a time, which changes no figure [default: as many as there are cores and memory for]
+    /// Number of seeds to run in parallel; does not affect results [default: as many as cores and memory allow]
     #[arg(long, value_name = "T", value_parser = clap::value_parser!(u64).range(1..=1024))]
     threads: Option<u64>,
     /// Draw the charts of the first seed
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
-    /// Keep the figures for 'kad-sim docs'
+    /// Save the results for 'kad-sim docs'
     #[arg(long)]
     save: bool,
-    /// Where kept figures are [default: tests/sim/results]
+    /// Folder for saved results [default: tests/sim/results]
     #[arg(long, value_name = "DIR")]
     results: Option<PathBuf>,
-    /// Add targets that are met now to the file of met targets
+    /// Add the targets that this run meets to the file of met targets
     #[arg(long)]
     record: bool,
     /// The file of met targets [default: tests/sim/met.toml]
@@ -133,7 +133,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
     object["lost"] = json!(comparison.lost);
     let answer = Answer::new(object, text);
     if let Err(failure) = written {
-        // What was found is not lost with the file.
+        // Prints the results even though a file could not be written.
         answer.print(json);
         return Err(failure);
     }

@@ -1,4 +1,4 @@
-//! Tables and numbers for people.
+//! Formats tables and numbers.
 
 use std::io::{IsTerminal as _, stdout};
 

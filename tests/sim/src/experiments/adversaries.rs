@@ -1,10 +1,10 @@
-//! Experiment 3: whether lookups come through where a share of all nodes are adversaries (S/Kademlia, figures 4 and 5).
+//! Experiment 3: lookup success when a share of the nodes are adversaries (S/Kademlia, figures 4 and 5).
 //!
-//! First the paper's own model, greedy walkers that share no node, over the tables that the join protocol built. Then
-//! the production lookup, with one path, four, eight, and as many as it has by default, among adversaries that answer
-//! every question at once and only with each other (*lying*), and among those that never answer (*silent*). All of them
-//! joined as honest nodes and have their places in the others' tables when they turn. A lookup is for the id of a
-//! random honest node and succeeds if that node is in the answer.
+//! The paper's model, greedy routing on disjoint paths, runs first, over tables built by the join protocol. The
+//! production lookup then runs with 1, 4, 8 and the default number of paths. *Lying* adversaries respond at once and
+//! only with each other; *framing* ones also return forged ids at the addresses of the honest nodes nearest to the
+//! target; *silent* ones never respond. All join as honest nodes, so they are in routing tables when the attack starts.
+//! A lookup targets a random honest node and succeeds if the result contains it.
 
 mod walkers;
 
@@ -15,15 +15,15 @@ use kad_core::{Command, Config, Duration, Key, Outcome, Parameters};
 
 use self::walkers::{Perfect, Tables, arrive};
 use super::{Experiment, Setup, node_bytes};
-use crate::adversary::{Adversary, Lying, Silent};
+use crate::adversary::{Adversary, Framing, Lying, Silent};
 use crate::load::drive;
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
-use crate::{Dice, Growth, Links, Site, World};
+use crate::{Census, Dice, Growth, Links, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "adversaries",
     number: 3,
-    question: "Do lookups come through where many nodes lie or say nothing, and what does it cost?",
+    question: "Do lookups succeed when many nodes are malicious or silent, and what does it cost?",
     source: "Baumgart and Mies 2007 (S/Kademlia), figures 4 and 5, computed with perfect tables",
     nodes: 10_000,
     small: 500,
@@ -35,14 +35,14 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const K: usize = 16;
 /// Shares of adversaries; the first is none.
 const SHARES: [f64; 7] = [0.0, 0.05, 0.1, 0.2, 0.3, 0.4, 0.5];
-/// Walkers, and what was computed for them at 10, 20, 30, 40 and 50 % of adversaries.
+/// Numbers of paths, and their published success rates at 10, 20, 30, 40 and 50 % of adversaries.
 const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
     (1, Some([84.6, 70.2, 58.6, 45.0, 33.0])),
     (2, None),
     (4, Some([99.86, 98.5, 94.4, 85.5, 71.8])),
     (8, Some([100.0, 99.94, 99.5, 96.4, 88.3])),
 ];
-/// Walks for each number of walkers and share, each twentieth of them among other adversaries.
+/// Model lookups per number of paths and share, spread over 20 sets of adversaries.
 const WALKS: usize = 10_000;
 /// Lookups for each share with the default number of paths; a quarter of it with others. Fewer in networks of fewer
 /// nodes.
@@ -58,8 +58,8 @@ fn run(setup: &Setup<'_>) -> Report {
         y: "% of lookups".into(),
         ..Chart::default()
     };
-    for behaviour in [Behaviour::Lying, Behaviour::Silent] {
-        let mut world = joined(setup, behaviour.name());
+    for behaviour in [Behaviour::Lying, Behaviour::Framing, Behaviour::Silent] {
+        let mut world = joined(setup, behaviour);
         if behaviour == Behaviour::Lying {
             walk(setup, &mut world, &mut report);
         }
@@ -76,7 +76,7 @@ fn run(setup: &Setup<'_>) -> Report {
         }
         of_lookups(&mut report, behaviour, &rounds);
         for paths in Paths::ALL {
-            // The silent ones hinder hardly anybody: one curve of theirs is enough.
+            // Silent adversaries have little effect, so one curve is enough.
             if behaviour == Behaviour::Lying || paths == Paths::Default {
                 chart.curves.push(curve(behaviour, paths, &rounds));
             }
@@ -85,9 +85,9 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     report.notes.push(
-        "A walker steps to the contact nearest to the target at which no walker has been; all walkers start at the same \
-         node and take turns. On perfect tables this gives the published figures (see the plot), so what is missing on the \
-         tables of the join protocol is these tables' doing."
+        "A walker is one disjoint path: it proceeds to the closest contact that no other walker has visited; all \
+         start at the same node and take turns. With perfect tables this reproduces the published figures (see the \
+         plot), so the difference is due to the tables that joining produces."
             .into(),
     );
     report
@@ -97,6 +97,7 @@ fn run(setup: &Setup<'_>) -> Report {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Behaviour {
     Lying,
+    Framing,
     Silent,
 }
 
@@ -104,13 +105,23 @@ impl Behaviour {
     const fn name(self) -> &'static str {
         match self {
             Self::Lying => "lying",
+            Self::Framing => "framing",
             Self::Silent => "silent",
         }
     }
 
-    fn mind(self) -> Box<dyn Adversary> {
+    /// Framing attacks the dial limits, which private addresses do not have.
+    const fn site(self) -> Site {
+        match self {
+            Self::Framing => Site::Scattered,
+            Self::Lying | Self::Silent => Site::Private,
+        }
+    }
+
+    fn mind(self, honest: Census) -> Box<dyn Adversary> {
         match self {
             Self::Lying => Box::new(Lying { told: K }),
+            Self::Framing => Box::new(Framing { honest, told: K }),
             Self::Silent => Box::new(Silent),
         }
     }
@@ -125,13 +136,13 @@ enum Paths {
     Default,
 }
 
-/// Of so many nodes in a row, three have a number of paths of their own.
+/// Three of every 16 consecutive nodes use a non-default number of paths.
 const CLASSES: usize = 16;
 
 impl Paths {
     const ALL: [Self; 4] = [Self::One, Self::Four, Self::Eight, Self::Default];
 
-    /// How a node is configured: a few differ from the rest, so that askers of all kinds are everywhere.
+    /// How a node is configured: a few differ from the rest, so that requesters of all kinds are everywhere.
     const fn of(node: usize) -> Self {
         match node % CLASSES {
             1 => Self::One,
@@ -163,23 +174,23 @@ impl Paths {
             Self::Default => None,
         };
         if let Some(paths) = fixed {
-            (config.paths, config.max_paths) = (paths, paths);
+            (config.tuning.paths, config.tuning.max_paths) = (paths, paths);
         }
         Arc::new(config)
     }
 }
 
-/// A network in which everybody is honest yet.
-fn joined(setup: &Setup<'_>, stage: &str) -> World {
+/// Builds a network in which all nodes are still honest.
+fn joined(setup: &Setup<'_>, behaviour: Behaviour) -> World {
     let mut world = setup.world(Links::quick());
     setup
         .progress
-        .stage(&format!("joining, {stage}"), setup.nodes as u64);
+        .stage(&format!("joining, {}", behaviour.name()), setup.nodes as u64);
     let configs = Paths::ALL.map(|paths| (paths, paths.config()));
     for node in 0..setup.nodes {
         for (paths, config) in &configs {
             if *paths == Paths::of(node) {
-                world.grow(1, Site::Private, config, Growth::default());
+                world.grow(1, behaviour.site(), config, Growth::default());
             }
         }
         if node % 256 == 0 {
@@ -190,7 +201,7 @@ fn joined(setup: &Setup<'_>, stage: &str) -> World {
     world
 }
 
-/// Turns as many more honest nodes as it takes for adversaries to have their share.
+/// Corrupts honest nodes until adversaries make up `share` of the network.
 fn turn(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
     let wanted = (nodes as f64 * share) as usize;
     let mut honest: Vec<_> = world
@@ -200,7 +211,11 @@ fn turn(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
         .collect();
     world.dice().shuffle(&mut honest);
     honest.truncate(wanted.saturating_sub(world.colluders().len()));
-    world.corrupt(&honest, behaviour.mind());
+    let mut rest = world.serving().clone();
+    for &node in &honest {
+        rest.remove(world.contact(node).id);
+    }
+    world.corrupt(&honest, behaviour.mind(rest));
 }
 
 /// Lookups with one number of paths among one share of adversaries.
@@ -239,7 +254,7 @@ fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
     };
     drive(world, count, 500.0, begin, |_, done| {
         let found = match &done.outcome {
-            Some(Outcome::Closest(closest)) => closest.iter().any(|contact| contact.id == done.note),
+            Some(Ok(Outcome::Closest(closest))) => closest.iter().any(|contact| contact.id == done.note),
             _ => false,
         };
         round.found.push(if found { 100.0 } else { 0.0 });
@@ -366,7 +381,7 @@ fn walk(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
     report.charts.push(chart);
 }
 
-/// The share of walks that arrive, in percent.
+/// The success rate of model lookups, in percent.
 fn arrivals(tables: &mut impl Tables, keys: &[Key], walkers: usize, share: f64, dice: &mut Dice) -> f64 {
     let mut order: Vec<_> = (0..keys.len()).collect();
     let mut lost = vec![false; keys.len()];

@@ -1,11 +1,11 @@
-//! Experiment 5: how fast lookups are for so many bytes, while nodes come and go (Li et al. 2005).
+//! Experiment 5: lookup latency against bandwidth under churn (Li et al. 2005).
 //!
-//! Nodes stay for an hour on average, and a stranger takes the place of each that leaves. Every node looks up a random
-//! key every ten minutes. A lookup is good if within four seconds it has an answer from the node that really is nearest
-//! to the key; it took as long as that answer did. Everything that is sent counts: joins, refreshes, PINGs, lookups.
+//! Sessions last an hour on average, and a new node replaces each one that leaves. Every node looks up a random key
+//! every ten minutes. A lookup succeeds if the node nearest to the key responds within four seconds; that response sets
+//! its latency. All traffic counts: joins, refreshes, PINGs and lookups.
 //!
-//! The network is run once with each of some settings of the core. Those that nobody beats in both bytes and latency
-//! (or failures) are the lower envelope, and what it has at 10 and at 40 bytes for each node and second is the result.
+//! The network runs once per setting of the core. The settings that no other beats in both bytes and latency (or
+//! failures) form the lower envelope. The result is its value at 10 and at 40 bytes per node and second.
 
 mod envelope;
 mod settings;
@@ -13,7 +13,7 @@ mod settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Command, Duration, Effort, Instant, Key, NodeId, Outcome, QueryId};
+use kad_core::{Command, Duration, Instant, Key, NodeId, Outcome, QueryId, QueryStats};
 use rand_distr::Exp1;
 
 use self::settings::{SETTINGS, Setting};
@@ -25,7 +25,7 @@ use crate::{Growth, Happening, Links, Sessions, Site, Traffic, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "bandwidth",
     number: 5,
-    question: "How fast are lookups for so many bytes, and how many fail, when nodes stay for an hour?",
+    question: "How fast are lookups with a given bandwidth, and how many fail, with sessions of one hour?",
     source: "Li et al. 2005, figures 3 and 4: at 10 B/node/s Kademlia takes 450 ms and OneHop 160 ms",
     nodes: 1_024,
     small: 200,
@@ -43,7 +43,7 @@ const BUDGET: Duration = Duration::from_secs(4);
 const SCALE: f64 = 156.0 / 140.0;
 /// Connections of a node with cold links: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
-/// From here on a run is as long as theirs.
+/// From this number of nodes on, a run lasts as long as in Li et al.
 const LARGE: usize = 1_000;
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -81,9 +81,10 @@ fn run(setup: &Setup<'_>) -> Report {
     report.charts.extend(envelope::charts(&points));
     envelope::notes(&mut report, &points);
     report.notes.push(format!(
-        "OneHop took 160 ms at 10 B/s. Bytes are those of the cost model of Li et al., 20 for a message and 4 for each node or \
-         key in it, except where QUIC is named. Links stand, as in that paper; cold links are the {CONNECTIONS} connections of a \
-         real node, whose handshakes cost a round trip and bytes. Latency is the time until the nearest node has answered."
+        "OneHop took 160 ms at 10 B/s. Bytes are those of the cost model of Li et al., 20 for a message and 4 for \
+         each node or key in it, except where QUIC is named. Connections stay open, as in that paper; cold links are \
+         the {CONNECTIONS} connections of a real node, whose handshakes cost a round trip and bytes. Latency is the \
+         time until the closest node has answered."
     ));
     report
 }
@@ -91,7 +92,7 @@ fn run(setup: &Setup<'_>) -> Report {
 /// What one setting costs and gives.
 struct Point {
     setting: &'static Setting,
-    /// Bytes for each node and second, in the cost model of Li et al.
+    /// Bytes per node and second, in the cost model of Li et al.
     bytes: f64,
     /// The same as frames over QUIC.
     quic: f64,
@@ -104,7 +105,7 @@ struct Point {
     end: f64,
     /// Percent.
     failures: f64,
-    /// Of a lookup.
+    /// Requests per lookup.
     requests: f64,
     lookups: usize,
 }
@@ -126,7 +127,7 @@ fn measure(setup: &Setup<'_>, setting: &'static Setting, links: Links, report: &
     load.into_point(setting, &spent, setup.nodes as f64 * measured.as_secs_f64())
 }
 
-/// How long nodes come and go before the figures are taken, and while they are.
+/// The durations of churn before and during the measurement.
 const fn times(nodes: usize) -> (Duration, Duration) {
     match nodes {
         LARGE.. => (SESSION, Duration::from_secs(6 * 3600)),
@@ -134,7 +135,7 @@ const fn times(nodes: usize) -> (Duration, Duration) {
     }
 }
 
-/// Lookups at random times from random nodes, and what came of them.
+/// Lookups at random times from random nodes, and their outcomes.
 #[derive(Default)]
 struct Load {
     under_way: BTreeMap<QueryId, (usize, Key)>,
@@ -146,7 +147,7 @@ struct Load {
 }
 
 impl Load {
-    /// Begins lookups for so long. Those that have not ended by then do not count.
+    /// Starts lookups for the given duration. Those still running at its end do not count.
     fn run(&mut self, world: &mut World, span: Duration) {
         let until = world.now().monotonic + span;
         let mut next = later(world);
@@ -171,21 +172,21 @@ impl Load {
                 } => {
                     if let Some((node, target)) = self.under_way.remove(&query) {
                         let found = match outcome {
-                            Outcome::Closest(closest) => closest.first().map(|contact| contact.id),
+                            Ok(Outcome::Closest(closest)) => closest.first().map(|contact| contact.id),
                             _ => None,
                         };
                         let truth = nearest_other(world, node, target);
                         self.note(found.is_some() && found == truth, &effort);
                     }
                 }
-                // Nobody waits for the answer any more.
+                // Discards the lookups of the stopped node.
                 Happening::Down { node: down } => self.under_way.retain(|_, (node, _)| *node != down),
                 Happening::Up { .. } | Happening::Woke { .. } => {}
             }
         }
     }
 
-    fn note(&mut self, right: bool, effort: &Effort) {
+    fn note(&mut self, right: bool, effort: &QueryStats) {
         self.requests += u64::from(effort.requests);
         if right && effort.nearest_after <= BUDGET {
             self.nearest.push(1000.0 * effort.nearest_after.as_secs_f64());
@@ -223,14 +224,14 @@ impl Load {
     }
 }
 
-/// When the next lookup of all nodes together begins: without memory.
+/// The start of the next lookup in the network: a Poisson process.
 fn later(world: &mut World) -> Instant {
     let mean = LOOKUP_EVERY / world.serving().len().max(1) as f64;
     let gap: f64 = world.dice().draw(&Exp1);
     world.now().monotonic + Duration::from_secs_f64(gap * mean)
 }
 
-/// The nearest to a point that is up, other than the node that asks.
+/// The running node nearest to `target`, other than the requester.
 fn nearest_other(world: &World, node: usize, target: Key) -> Option<NodeId> {
     let me = world.contact(node).id;
     let mut nearest = world

@@ -1,9 +1,8 @@
 //! Experiment 9: whether a key can be censored, and whether a table can be captured.
 //!
-//! An attacker has sybils ground next to a key, nearer than every honest node, and makes them known to the honest nodes
-//! around. Then somebody who has never looked for the key puts its value, and others who have not either read it. A key
-//! counts as found for each of its readers. The attacker has enough addresses to stay below every limit on address
-//! groups.
+//! An attacker generates Sybil ids nearer to a key than any honest node and announces them to the honest nodes nearby.
+//! A node that has never looked up the key then puts its value, and other such nodes read it. Success is counted per
+//! reader. The attacker has enough addresses to stay below every limit on address groups.
 
 mod flood;
 mod sybils;
@@ -21,7 +20,7 @@ use crate::{Growth, Links, Place, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "censorship",
     number: 9,
-    question: "Can sybils next to a key hide its value, and can a flood from few subnets capture a table?",
+    question: "Can Sybil nodes near a key hide its value, and can a flood from few subnets fill a routing table?",
     source: "Sridhar et al. 2024 (NDSS): 45 sybils hide 99.2 % of keys; Marcus et al. 2018: 272 nodes fill 95 % of a table",
     nodes: 15_000,
     small: 600,
@@ -33,23 +32,23 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const SYBILS: [usize; 3] = [15, 30, 45];
 /// Sybils around each chunk of a file, which has five replicas: five could be all that writers meet.
 const CHUNK_SYBILS: usize = 10;
-/// Keys for each number of sybils and behaviour; fewer in networks of fewer nodes.
+/// Keys for each number of Sybils and behaviour; fewer in networks of fewer nodes.
 const KEYS: usize = 100;
-/// So many nodes for each key.
+/// Network nodes per attacked key.
 const NODES_PER_KEY: usize = 50;
 /// The most keys that are attacked at the same time.
 const BATCH: usize = 10;
-/// Of so many nodes one key is attacked at a time: with 45 sybils each, 3 % of all nodes are sybils.
+/// One key per 1,500 nodes is attacked at a time: with 45 Sybils each, 3 % of all nodes are Sybils.
 const NODES_PER_ATTACK: usize = 1_500;
-/// Who reads each value.
+/// Readers per value.
 const READERS: usize = 5;
-/// Honest nodes around a key on which the sybils call.
+/// Honest nodes around a key that the Sybils contact.
 const NEIGHBOURS: usize = 40;
-/// How often they do; most neighbours know all whom they have room for after two.
+/// Rounds of contacting them; after two, most neighbours have all the Sybils that fit into their tables.
 const CALLS: usize = 5;
-/// Writers and readers are not among so many that are nearest to the key.
+/// Writers and readers are not among the 60 nodes nearest to the key.
 const NEAR: usize = 60;
-/// Reads of values that nobody has put, to count false alarms.
+/// Reads of absent values, to count false alarms.
 const ALARMS: usize = 3_000;
 /// From the last join to the first attack: the refreshes of young nodes are over.
 const SETTLING: Duration = Duration::from_secs(900);
@@ -102,9 +101,9 @@ fn run(setup: &Setup<'_>) -> Report {
     report.close(&world);
     flood::flood(setup, &mut report);
     report.notes.push(
-        "The sybils come first, then the value is put, then read by others: the hardest order. All of them are at sites of \
-         their own, so no limit on address groups stops one. Undefended are writers and readers that look at the k nearest \
-         only (Config::widen is off); one node in eight is."
+        "The Sybil nodes join first, then the value is stored, then other nodes read it: the hardest order. Each \
+         Sybil node has an address group of its own, so that no limit applies. Undefended nodes read and write at \
+         the k closest nodes only (Tuning::sybil_defence is off); one node in eight is undefended."
             .into(),
     );
     report
@@ -132,19 +131,19 @@ impl Plan {
     }
 }
 
-/// What writers and readers do where the nearest are a crowd.
+/// The reaction of writers and readers to a Sybil cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Habit {
-    /// What they do by default.
+    /// The default Sybil defence.
     Default,
-    /// They look at nobody else.
+    /// No Sybil defence: only the nearest nodes are used.
     NearestOnly,
 }
 
 impl Habit {
     const ALL: [Self; 2] = [Self::Default, Self::NearestOnly];
 
-    /// Of each eight nodes one has the other habit, so that there are both kinds everywhere.
+    /// One node in eight has the non-default behaviour, so both kinds are everywhere.
     const fn of(node: usize) -> Self {
         if node % 8 == 3 {
             Self::NearestOnly
@@ -162,10 +161,9 @@ impl Habit {
 
     fn config(self) -> Arc<Config> {
         let mut config = Config::default();
-        config.widen &= self == Self::Default;
+        config.tuning.sybil_defence &= self == Self::Default;
         // Holders that hand a record on would be counted as stores of the put, and would add holders after it.
-        config.look_after = Duration::from_secs(7 * 86_400);
-        (config.repair, config.first_repair) = (config.look_after, config.look_after);
+        config.repair = Duration::from_secs(7 * 86_400);
         Arc::new(config)
     }
 }
@@ -186,8 +184,7 @@ fn joined(setup: &Setup<'_>) -> World {
     world
 }
 
-/// The share of reads of values that nobody has put, in percent, in which the nearest are taken for a crowd though all
-/// are honest.
+/// The percentage of reads of absent values that detect a Sybil cluster although all nodes are honest.
 fn false_alarms(world: &mut World, reads: usize) -> f64 {
     let alarms = |world: &World| -> u64 {
         let honest = world.serving().iter().map(|contact| contact.address.number());
@@ -210,7 +207,7 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
     100.0 * (alarms(world) - before) as f64 / reads as f64
 }
 
-/// What came of the values of some keys.
+/// The results for a set of attacked keys.
 #[derive(Default)]
 struct Round {
     /// For each read whether it found the value: 100 or 0.
@@ -223,7 +220,7 @@ struct Round {
     requests: Samples,
 }
 
-/// Attacks keys with so many sybils each, a few keys at a time.
+/// Attacks keys in batches, with `sybils` nodes per key.
 fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, habit: Habit) -> Round {
     let mut round = Round::default();
     for _ in 0..plan.batches {
@@ -235,7 +232,7 @@ fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, ha
         world.run_for((CALLS as u32 + 1) * PAUSE);
         put_and_read(world, &records, habit, &mut round);
         world.retire(&attackers);
-        // Whoever knew them notices, so that the next keys are attacked in a network without them.
+        // Lets peers detect that the Sybils are gone before the next keys are attacked.
         world.run_for(Duration::from_secs(10));
     }
     round
@@ -248,7 +245,7 @@ fn value(world: &mut World, replicas: ReplicaClass) -> Record {
     Record::with_content(content, &bytes, expiry, world.rules(), now).expect("a small value")
 }
 
-/// Lets sybils loose around a key.
+/// Starts a Sybil cluster around a key.
 fn surround(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour) -> Vec<usize> {
     let neighbours = world.serving().closest(key, NEIGHBOURS);
     let Some(nearest) = neighbours.first().filter(|_| sybils > 0) else {
@@ -304,13 +301,13 @@ fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut
         )
     };
     drive(world, READERS * records.len(), 50.0, read, |_, done| {
-        let found = matches!(&done.outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
+        let found = matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
         round.found.push(if found { 100.0 } else { 0.0 });
         round.requests.push(f64::from(done.effort.requests));
     });
 }
 
-/// Somebody honest of this habit who is not near to a key and so has never heard of it.
+/// An honest node with this behaviour that is far from the key and so has never seen it.
 fn stranger(world: &mut World, key: Key, habit: Habit) -> usize {
     let near = world.serving().closest(key, NEAR);
     loop {

@@ -1,8 +1,7 @@
-//! Experiment 7: do records survive three days of nodes that come and go?
+//! Experiment 7: durability of records over three days of churn.
 //!
-//! Values are put once into a network whose nodes have the sessions that IPFS measured. Holders that come back still
-//! have their records. Once nobody hands records on (what IPFS has between two publications), once holders do so every
-//! hour.
+//! Values are put once into a network with the session lengths measured in IPFS. Returning holders still have their
+//! records. One run has no repair (like IPFS between two publications); in the other, holders repair every hour.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     run,
 };
 
-/// Of so many values the holders of one are counted every hour, and of all in the end.
+/// Holders are counted hourly for one value in 10, and for all values at the end.
 const LOOKED_AT: usize = 10;
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -36,9 +35,9 @@ struct Fate {
     lost: usize,
     /// Values that were fetched or given.
     moved: u64,
-    /// Bytes of all that has to do with it.
+    /// Bytes of repair traffic.
     repair_bytes: u64,
-    /// Who would hold each value if an oracle saw to it, up or not, and what it would have sent.
+    /// The holders of each value under repair by an oracle, up or not, and what it would have sent.
     oracle: Vec<BTreeSet<usize>>,
     oracle_bytes: u64,
     oracle_moved: u64,
@@ -47,7 +46,7 @@ struct Fate {
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
     let full = setup.nodes >= EXPERIMENT.nodes;
-    // The small run is for the machinery: a third of the time.
+    // The small run only exercises the code.
     let hours = if full { 72 } else { 12 };
     let keys = 10 * setup.nodes;
     let mut chart = Chart {
@@ -93,9 +92,9 @@ fn run(setup: &Setup<'_>) -> Report {
     }
     report.charts.push(chart);
     report.notes.push(format!(
-        "{keys} values of 1 KiB among {} nodes that are up most of the time, {hours} h. The oracle sends a value once to \
-         each node that is among the 20 nearest at an hour's end and does not have it. Bytes of repair are those of COMPARE, FETCH and \
-         STORE with their answers.",
+        "{keys} values of 1 KiB among {} nodes that are up most of the time, {hours} h. The oracle sends a value \
+         once to each node that is among the 20 closest at the end of an hour and lacks it. Bytes of repair are \
+         those of COMPARE, FETCH and STORE with their answers.",
         setup.nodes,
     ));
     report
@@ -105,8 +104,6 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
     let mut config = Config::default();
     if !repair {
         config.repair = Duration::from_secs(30 * 86_400);
-        config.first_repair = config.repair;
-        config.look_after = config.repair;
     }
     let mut world = setup.world(Links::quick());
     world.grow(setup.nodes, Site::Private, &Arc::new(config), Growth::default());
@@ -126,7 +123,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
             keep: false,
             enough: usize::MAX,
         };
-        world.ask(writer, command);
+        let _ = world.ask(writer, command);
     }
     let before = world.traffic();
     world.churn(Sessions::ipfs());

@@ -1,9 +1,8 @@
-//! Experiment 2: whether lookups find those who are nearest, and whether nodes know their own neighbours.
+//! Experiment 2: accuracy of lookups and of each node's set of neighbours.
 //!
-//! A network joins through one node. First nothing but the join protocol and the young nodes' refreshes have happened
-//! (*static*). Then nodes come and go as IPFS measured it in 2022 (*churn*), with no other load than the lookups that
-//! measure, so that the tables live from maintenance alone. A node counts as there from the moment at which it comes
-//! up, before it has joined, to the moment at which it goes down.
+//! All nodes join through one node. The *static* phase is measured after the joins and initial refreshes. The *churn*
+//! phase uses the sessions measured in IPFS in 2022; its only load is the measuring lookups, so tables depend on
+//! maintenance alone. A node counts as present from its start, before it has joined, until it stops.
 
 use std::sync::Arc;
 
@@ -17,8 +16,8 @@ use crate::{Growth, Links, Place, Sessions, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "exactness",
     number: 2,
-    question: "Do lookups find exactly the nearest, and do nodes know their own neighbours, with and without churn?",
-    source: "Trautwein et al. 2022 (IPFS): 61.1 % of nodes know all 20 nearest to them, 95.2 % know 18, buckets are 98 % full",
+    question: "Do lookups find exactly the closest nodes, and do nodes know their own neighbours, with and without churn?",
+    source: "Trautwein et al. 2022 (IPFS): 61.1 % of nodes know their 20 closest nodes, 95.2 % know 18, buckets are 98 % full",
     nodes: 10_000,
     small: 500,
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + POOL_BYTES),
@@ -31,11 +30,11 @@ const CONNECTIONS: usize = 128;
 const POOL_BYTES: u64 = 16 * CONNECTIONS as u64;
 /// From the last join to the static figures: the refreshes of young nodes are over.
 const SETTLING: Duration = Duration::from_secs(900);
-/// Looks at the network under churn, evenly over the measured time.
+/// Samples of the network under churn, evenly spaced over the measurement.
 const LOOKS: u32 = 4;
-/// Lookups of the static network, and of all looks together; fewer in networks of fewer nodes.
+/// Lookups of the static network, and of all samples together; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 4_000;
-/// Nodes whose tables a look reads.
+/// Routing tables read per sample.
 const TABLES: usize = 5_000;
 /// From here on a network is so large that hours of churn take too long to simulate.
 const LARGE: usize = 20_000;
@@ -76,8 +75,9 @@ fn run(setup: &Setup<'_>) -> Report {
     of_churn(&mut report, &churned, &spent);
     report.charts.push(churned.dead_by_bucket());
     report.notes.push(format!(
-        "Churn: half of all sessions end within 2 h, 80 % within 8 h, an hour away on average. Measured over {} h after {} h \
-         of it; no load but the lookups that measure, whose bytes are not counted.",
+        "Churn: half of all sessions end within 2 h, 80 % within 8 h; then a node is offline for an hour on average. \
+         Measured for {} h, after {} h of churn. The only load is the measuring lookups, whose bytes are not \
+         counted.",
         measured.as_secs_f64() / 3600.0,
         warm.as_secs_f64() / 3600.0
     ));
@@ -97,7 +97,7 @@ const fn churn_times(nodes: usize) -> (Duration, Duration) {
     }
 }
 
-/// What one look at a network, or several, found.
+/// The results of one or more samples of a network.
 #[derive(Default)]
 struct Look {
     /// For each lookup, the share of the k nearest that its answer has, in percent.
@@ -107,7 +107,7 @@ struct Look {
     requests: Samples,
     /// For each table, how many of the k nearest to its owner it misses.
     missed: Samples,
-    /// Places of buckets that could be full, and how many of these are taken.
+    /// Bucket slots that could be filled, and how many are.
     places: usize,
     taken: usize,
     /// Contacts, and how many of these are down, by bucket.
@@ -125,7 +125,7 @@ impl Look {
         drive(world, count, 100.0, begin, |world, done| {
             let truth = nearest_others(world, world.contact(done.node), done.note, k);
             match done.outcome {
-                Some(Outcome::Closest(found)) => {
+                Some(Ok(Outcome::Closest(found))) => {
                     let right = found.iter().filter(|contact| truth.contains(contact)).count();
                     self.overlap.push(100.0 * right as f64 / truth.len() as f64);
                     self.exact.push(percent(found == truth));
@@ -193,7 +193,7 @@ impl Look {
         }
     }
 
-    /// The share of nodes that know all of their k nearest but so many, in percent.
+    /// The percentage of nodes that lack at most `missed` of their k nearest.
     fn know_all_but(&self, missed: f64) -> f64 {
         100.0 * (1.0 - self.missed.share_from(missed + 1.0))
     }
@@ -215,7 +215,7 @@ impl Look {
             log_x: false,
             curves: vec![Curve {
                 name: "down".into(),
-                // Of a handful of contacts a share says nothing.
+                // Too few samples give no meaningful share.
                 points: points
                     .filter(|(_, bucket)| bucket.0 >= 100)
                     .map(|(index, &bucket)| (index as f64, share(bucket)))
@@ -225,11 +225,11 @@ impl Look {
     }
 }
 
-/// What the network spent while nobody measured.
+/// The traffic between measurements.
 #[derive(Default)]
 struct Spending {
     traffic: crate::Traffic,
-    /// Seconds, each as often as there were nodes up.
+    /// Uptime summed over all nodes, in seconds.
     node_seconds: f64,
 }
 

@@ -1,12 +1,11 @@
-//! Experiment 14: which replicas and which parity keep a file alive, and at what price?
+//! Experiment 14: availability and cost of files by replica count and parity.
 //!
-//! Values of each class of replicas lie in a network whose nodes have the sessions that IPFS measured. After some hours
-//! a fifth of the nodes that are up is gone for good at once, as if a large hoster had failed. That moment is the worst
-//! for a file: nothing has been restored yet.
+//! Values of each replica class are stored in a network with the session lengths measured in IPFS. After some hours a
+//! fifth of the running nodes fail at once and permanently, like a large hosting provider. That moment is the worst for
+//! a file, because nothing has been repaired yet.
 //!
-//! That all holders of a value with 20 replicas are down is too seldom to be counted. So the chance is computed from what
-//! can be: how many nodes hold each value, and what share of all nodes is down. For a quarter of the replicas it is
-//! counted as well.
+//! The loss of all 20 replicas of a value is too rare to count, so its probability is computed from the holders per
+//! value and the share of nodes that are down. For the class with a quarter of the replicas it is also counted.
 
 use std::sync::Arc;
 
@@ -31,7 +30,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const HOURS: u64 = 6;
 const FEW_HOURS: u64 = 2;
 
-/// One in this many of the nodes that are up is at the hoster.
+/// One running node in five is at the hosting provider.
 const SITE: usize = 5;
 
 /// Chunks of a file of 100 MB.
@@ -120,8 +119,8 @@ fn run(setup: &Setup<'_>) -> Report {
         });
     }
     report.notes.push(format!(
-        "{} values of each class among {} nodes, {hours} h of sessions as in IPFS, then one in {SITE} of those that are \
-         up disappears. Nines: 3 say that one file in 1,000 cannot be read at that moment.",
+        "{} values of each class among {} nodes, {hours} h of sessions as in IPFS, then one in {SITE} of those that \
+         are up disappears. Three nines mean that one file in 1,000 cannot be read at that moment.",
         2 * setup.nodes,
         setup.nodes
     ));
@@ -146,7 +145,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
             enough: usize::MAX,
         };
         let writer = world.anyone();
-        world.ask(writer, command);
+        let _ = world.ask(writer, command);
         slot
     };
     (0..count).map(store).collect()
@@ -158,7 +157,7 @@ struct Fate {
     holders: f64,
     /// The share of the values of which no holder is up.
     counted: f64,
-    /// The chance of that, if nodes are down independently of each other.
+    /// The probability of that, if nodes are down independently of each other.
     expected: f64,
 }
 
@@ -185,7 +184,7 @@ impl Fate {
     }
 }
 
-/// The chance that more than `most` of the chunks are out of reach, each with chance `q`.
+/// The probability that more than `most` of the chunks are unavailable, each with probability `q`.
 fn more_than(most: u32, chunks: u32, q: f64) -> f64 {
     // From the largest number on, so that nothing small is lost beside what is large.
     let exactly = |lost: u32| {

@@ -4,8 +4,8 @@
 //! best of k random ids adds (Cai and Devroye 2013; Stutzbach and Rejaie 2006). Tables here are built by the join
 //! protocol.
 //!
-//! A *hop* is a step from one node to the next: a walk that starts at the node nearest to the target takes none.
-//! Targets are random points, and a walk ends where nobody nearer is known.
+//! A *hop* is a step from one node to the next; a route that starts at the node nearest to the target has none. Targets
+//! are random keys, and a greedy route ends at a node that has no nearer contact.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{Growth, Links, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "hop-law",
     number: 1,
-    question: "How many hops does a lookup take, and how many bits does each bring?",
+    question: "How many hops does a lookup take, and how many bits closer does each hop get?",
     source: "Cai and Devroye 2013, Stutzbach and Rejaie 2006; Monte Carlo with perfect tables",
     nodes: 100_000,
     small: 400,
@@ -28,13 +28,13 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     run,
 };
 
-/// In larger networks k = 20 is left out: they would not fit into the memory of a desk.
+/// Larger networks omit k = 20, which would exceed a desktop computer's memory.
 const LARGE: usize = 300_000;
-/// Walks and lookups for each size and k.
+/// Greedy routes and lookups for each size and k.
 const WALKS: usize = 20_000;
-/// Lookups in a second.
+/// Lookups per second.
 const PER_SECOND: f64 = 200.0;
-/// In smaller networks wide buckets have nobody to fill them.
+/// Smaller networks have too few nodes to fill wide buckets.
 const WORTH_WIDENING: usize = 2_000;
 
 /// What theory says of a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4, 10^5,
@@ -118,7 +118,7 @@ fn run(setup: &Setup<'_>) -> Report {
         {
             let bits = (many / few).log2() / (last - first);
             let row = Row::new(format!("k = {}: bits of a hop", law.k), "bits", bits).reference(law.bits);
-            // Over less than two decades the noise of the walks is more than a hundredth.
+            // Over less than two decades the sampling noise is more than a hundredth.
             let row = match many / few >= 99.0 {
                 true => row.target(Target::near(law.bits, 0.01 * law.bits)),
                 false => row,
@@ -178,7 +178,7 @@ fn greedy(world: &mut World, walks: usize) -> Samples {
     hops
 }
 
-/// Hops of a walk that goes to the nearest known contact until nobody nearer is known.
+/// Hops of a greedy route, which ends at a node that has no nearer contact.
 fn walk(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
     let (mut at, mut hops) = (from, 0);
     while let Some(machine) = world.machine(at) {

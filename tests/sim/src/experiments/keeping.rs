@@ -1,7 +1,7 @@
-//! Experiment 15: what does it cost a node at home to keep a gibibyte alive?
+//! Experiment 15: the cost of pinning 1 GiB on a home connection.
 //!
-//! The node is on a cable line and stays up. All others have the sessions that IPFS measured. It publishes the chunks of
-//! its files once, and then for three days does what keeps them alive.
+//! The node is on a cable line and stays up. All others have the session lengths measured in IPFS. It publishes the
+//! chunks of its files once and then maintains them for three days.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::{Growth, Lines, Links, Sessions, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "keeping",
     number: 15,
-    question: "What does it cost a node on a cable line to keep 1 GiB alive?",
-    source: "storing every chunk anew twice a day at 20 nodes takes 43 GB of upload a day",
+    question: "How much upload does it take to keep 1 GiB available from a node on a cable line?",
+    source: "storing every chunk again at 20 nodes twice a day takes 43 GB of upload a day",
     nodes: 300,
     small: 200,
     memory: |nodes| nodes as u64 * node_bytes(nodes, 20) + 10 * bytes(nodes),
@@ -26,8 +26,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const CHUNK: usize = 60 * 1024;
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Bytes of the chunks and parity chunks, as many as a store has room for of the node's own. The small run is for the
-/// machinery.
+/// Bytes of data and parity chunks: a store's capacity for the node's own records. The small run only exercises the
+/// code.
 const fn bytes(nodes: usize) -> u64 {
     if nodes < EXPERIMENT.nodes {
         1 << 22
@@ -49,7 +49,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let config = Arc::new(Config::default());
     world.grow(setup.nodes, Site::Private, &config, Growth::default());
     world.run_for(Duration::from_secs(300));
-    // Who comes later stays.
+    // Nodes added after this call stay up.
     world.churn(Sessions::ipfs());
     let id = world.dice().key().to_node_id();
     let keeper = world.add(id, Site::Private, &config);
@@ -90,8 +90,8 @@ fn run(setup: &Setup<'_>) -> Report {
     let mean = counts.iter().sum::<usize>() as f64 / counts.len() as f64;
     report.push(Row::new("other nodes that hold a chunk, up or not", "", mean));
     report.notes.push(format!(
-        "{} MiB in {chunks} chunks and parity chunks of 60 KiB, {hours} h, {} other nodes with sessions as in IPFS. The \
-         upload has everything that the node sends, also as a holder of the records of others.",
+        "{} MiB in {chunks} chunks and parity chunks of 60 KiB, {hours} h, {} other nodes with sessions as in IPFS. \
+         The upload includes what the node sends as a holder of other nodes' records.",
         bytes(setup.nodes) >> 20,
         setup.nodes
     ));
@@ -99,7 +99,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// A chunk that the node keeps, as `kad_node::file` stores it.
+/// Publishes a pinned chunk, as `kad_node::file` stores it.
 fn publish(world: &mut World, keeper: usize) -> Slot {
     let mut value = vec![0; CHUNK];
     value[..32].copy_from_slice(&world.dice().key().to_bytes());
@@ -113,6 +113,6 @@ fn publish(world: &mut World, keeper: usize) -> Slot {
         keep: true,
         enough: usize::MAX,
     };
-    world.ask(keeper, command);
+    let _ = world.ask(keeper, command);
     slot
 }

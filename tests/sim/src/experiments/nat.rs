@@ -1,13 +1,12 @@
 //! Experiment 13: a network most of whose nodes are behind NATs.
 //!
-//! All but a few entrances begin read-only and with no idea of where they are. They join through servers, hear from
-//! each where they are seen, have their addresses checked by dial-back, and serve once strangers have reached them for
-//! a minute; the others take places at relays. Every decision is that of the machines of `kad_net::nat`, which the
-//! daemon drives; in front of each node stands one of the laboratory's NATs.
+//! All but a few bootstrap nodes start in client mode, without a known public address. They join through servers, learn
+//! their observed addresses and have them checked by dial-back. Nodes that have been publicly reachable for a minute
+//! switch to server mode; the others make reservations at relays. The state machines of `kad_net::nat` make every
+//! decision, as in the daemon, and each node is behind one of the laboratory's NAT types.
 //!
-//! Then read-only nodes look up and read, pairs of nodes connect, and at last some servers lose what made them
-//! reachable, half of them without noticing. From the end of the joining on all tables are looked through once a minute
-//! for contacts that nobody reaches.
+//! Clients then look up keys and read values, and pairs of nodes connect. Finally some servers become unreachable, half
+//! of them without notification. After the joins, all tables are scanned once a minute for unreachable contacts.
 
 mod pairs;
 mod relays;
@@ -29,29 +28,28 @@ use crate::{Links, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "nat",
     number: 13,
-    question: "Do nodes behind NATs find out what they are, find others and reach each other, and what do relays bear?",
-    source: "Trautwein et al. 2025 (arXiv 2510.27500): 70 % of punches succeed in IPFS, 97.6 % of these at the first try",
+    question: "Do nodes behind NATs detect their reachability and reach each other, and how much do relays carry?",
+    source: "Trautwein et al. 2025 (arXiv 2510.27500): 70 % of hole punches succeed in IPFS, 97.6 % of these at the first try",
     nodes: 10_000,
     small: 300,
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + HOME_BYTES),
     run,
 };
 
-/// Nodes that serve from the beginning, because their operators say so, are a twentieth of all, but at least so many
-/// where there are as many: who joins a network of few servers knows all of them, and then nobody is a stranger who
-/// could prove anything.
+/// A twentieth of the nodes are configured as servers, but at least 250 or a quarter, whichever is less. With few
+/// servers a joining node contacts all of them, and none is left to prove its reachability.
 const FEWEST: usize = 250;
-/// From here on a network is so large that most servers are strangers.
+/// From this number of nodes on, a joining node leaves most servers uncontacted.
 const LARGE: usize = 1_000;
 /// Connections of a node: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
-/// Bytes of the simulator for what stands in front of a node, its machines and its connections.
+/// Bytes of the simulator for a node's NAT, state machines and connections.
 const HOME_BYTES: u64 = 60_000;
-/// Nodes that join in a second, as a share of the servers: so many that those can check them all.
+/// Joins per second as a share of the servers, low enough for them to check every new node.
 const JOINS: f64 = 0.03;
-/// From the last join to the first look at roles: those who are reached have been for a minute.
+/// From the last join to the first sample of roles: reachable nodes have been reachable for a minute.
 const SETTLING: Duration = Duration::from_secs(600);
-/// Lookups, and values that are read, by read-only nodes; fewer in networks of fewer nodes.
+/// Lookups, and values that are read, by clients; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
 const PER_SECOND: f64 = 50.0;
 /// Nodes of the network that loses servers, at most: it is watched for much longer than anything else takes.
@@ -96,8 +94,8 @@ fn run(setup: &Setup<'_>) -> Report {
     roles::tell_lost(&mut report, &world, &lost);
     watch.tell(&mut report, &world, config.refresh);
     report.notes.push(format!(
-        "{:.0} % of all nodes are behind something: {}; of these {:.0} % have a port forwarded. What is known of another \
-         is taken from it, not read from its card in the network.",
+        "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port forwarded. Peer records \
+         are taken from their nodes directly, not read from the network.",
         100.0 * Mix::default().behind,
         shares(&Mix::default()),
         100.0 * Mix::default().forwarded,
@@ -110,8 +108,8 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// A network that begins with a dozen servers: what becomes of those who could serve, if they join at once, and if they
-/// have their address checked before.
+/// Measures whether reachable nodes become servers in a network that starts with 12, with and without an address check
+/// before the join.
 fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
     for (name, first) in [
         ("at once", None),
@@ -125,7 +123,7 @@ fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
     }
 }
 
-/// How many are servers because their operators say so.
+/// The number of nodes configured as servers.
 fn operated(nodes: usize) -> usize {
     (nodes / 20).max(FEWEST.min(nodes / 4))
 }
@@ -175,8 +173,8 @@ fn join(
     world
 }
 
-/// A target of networks in which most servers are strangers. In others those who join know everybody, and nobody is
-/// left who could prove anything to them: they serve late, and notice late that they are reached no more.
+/// Sets a target only in large networks. In small ones a joining node contacts every server and leaves none to test its
+/// reachability, so it switches mode late in both directions.
 fn at_scale(world: &World, row: Row, target: Target) -> Row {
     if world.len() >= LARGE {
         row.target(target)
@@ -185,7 +183,7 @@ fn at_scale(world: &World, row: Row, target: Target) -> Row {
     }
 }
 
-/// A random node that only asks, and is heard.
+/// A random client whose UDP is not blocked.
 fn asker(world: &mut World) -> usize {
     loop {
         let nodes = world.len();
@@ -208,7 +206,7 @@ fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) 
     };
     drive(world, lookups(setup.nodes), PER_SECOND, begin, |world, done| {
         let truth = world.closest_to_others(done.node, done.note, k);
-        let right = matches!(&done.outcome, Some(Outcome::Closest(closest)) if *closest == truth);
+        let right = matches!(&done.outcome, Some(Ok(Outcome::Closest(closest))) if *closest == truth);
         exact.push(if right { 100.0 } else { 0.0 });
         requests.push(f64::from(done.effort.requests));
     });
@@ -218,7 +216,7 @@ fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) 
     report.push(row("requests of a lookup", "RPCs", requests.mean()));
 }
 
-/// Read-only nodes put values, and others read them.
+/// Clients put values, and others read them.
 fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
     let count = lookups(setup.nodes) / 5;
     let expiry = world.now().unix + Duration::from_secs(86_400);
@@ -236,7 +234,8 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         (asker(world), Command::FindValue { key, kind, read }, ())
     };
     drive(world, count, PER_SECOND, get, |_, done| {
-        let is_there = matches!(done.outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
+        let is_there =
+            matches!(done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
         found.push(if is_there { 100.0 } else { 0.0 });
     });
     report.push(Row::new("read-only nodes: values found", "%", found.mean()).target(Target::AtLeast(99.9)));

@@ -1,5 +1,4 @@
-//! Experiment 6: how long it takes to publish, how many of the right nodes hold the record in the end, and what it
-//! costs.
+//! Experiment 6: latency, replica placement and cost of publishing a record.
 //!
 //! Nodes have the connection pool of a real node, so most holders have to be dialled. Records are put when a share of
 //! all contacts has just died, and read back by others.
@@ -28,9 +27,9 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const DEAD: f64 = 0.10;
 /// Connections of a node: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
-/// Records put in a second, all over the network. Few, or every node would soon have cleaned its table.
+/// Records put per second, all over the network. Few, or every node would soon have cleaned its table.
 const PER_SECOND: f64 = 50.0;
-/// Acknowledgements after which a put may be told to be done.
+/// Acknowledgements after which a put may succeed.
 const FEW: usize = 10;
 const ENOUGH: usize = 15;
 
@@ -120,8 +119,8 @@ fn run(setup: &Setup<'_>) -> Report {
         .collect(),
     });
     report.notes.push(
-        "The classic way, the reference of the requests: a whole lookup with FIND_NODE and then a STORE to each of the 20; \
-         measured in the same network."
+        "The reference for the number of requests is classic publishing, measured in the same network: a complete \
+         lookup with FIND_NODE, then a STORE to each of the 20 nodes."
             .into(),
     );
     report.close(&world);
@@ -134,7 +133,7 @@ struct Round {
     done: Samples,
     holders: Samples,
     astray: Samples,
-    /// Of one operation, with what is done in the background.
+    /// Requests per operation, background work included.
     requests: f64,
     slots: Vec<Slot>,
 }
@@ -154,12 +153,12 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
         },
         |_, done| {
             let told =
-                matches!(&done.outcome, Some(Outcome::Stored { holders, .. }) if holders.len() >= enough);
+                matches!(&done.outcome, Some(Ok(Outcome::Stored { holders, .. })) if holders.len() >= enough);
             round.done.push(if told { 100.0 } else { 0.0 });
             round.took.push(done.effort.took.as_secs_f64() * 1000.0);
         },
     );
-    // What goes on in the background has come to its end.
+    // Lets background work finish.
     world.run_for(Duration::from_secs(30));
     let sent = world.traffic() - before;
     round.requests = (sent.requests - sent.pings) as f64 / count as f64;
@@ -181,7 +180,7 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
 fn classic_cost(world: &mut World, count: usize) -> f64 {
     let mut requests = Samples::default();
     drive(world, count, PER_SECOND, look_up_anywhere, |_, done| {
-        if let Some(Outcome::Closest(closest)) = &done.outcome {
+        if let Some(Ok(Outcome::Closest(closest))) = &done.outcome {
             requests.push(f64::from(done.effort.requests) + closest.len() as f64);
         }
     });
@@ -200,7 +199,8 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
             (world.anyone(), Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
-            let found = matches!(&done.outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
+            let found =
+                matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
             round.done.push(if found { 100.0 } else { 0.0 });
             round.took.push(done.effort.took.as_secs_f64() * 1000.0);
         },

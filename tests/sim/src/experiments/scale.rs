@@ -1,7 +1,7 @@
-//! Experiment 10: whole networks in one process, and the same run twice.
+//! Experiment 10: scalability and determinism of the simulator.
 //!
-//! Every node is a whole state machine that joins through one other node and fills its own table. With more than
-//! [`LARGE`] nodes buckets hold 8 contacts instead of 20, so that a million nodes fit into the memory of a desk.
+//! Every node is a complete state machine that joins through one other node and fills its own table. With more than
+//! [`LARGE`] nodes buckets hold 8 contacts instead of 20, so that a million nodes fit into a desktop computer's memory.
 
 use std::sync::Arc;
 use std::time::Instant as Wall;
@@ -16,7 +16,7 @@ use crate::{Growth, Links, Site, World, memory};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "scale",
     number: 10,
-    question: "What does a node cost, how fast is the simulator, and is the same seed the same run?",
+    question: "How much memory does a node take, how fast is the simulator, and does a seed repeat a run exactly?",
     source: "iroh 2025: 100,000 nodes in one process, some 200 kB each",
     nodes: 100_000,
     small: 1_000,
@@ -28,7 +28,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const LARGE: usize = 300_000;
 /// Nodes of the network that is made twice.
 const TWICE: usize = 1_000;
-/// Fewer nodes cannot be told from the rest of the process.
+/// The memory of fewer nodes is indistinguishable from the rest of the process.
 const WORTH_WEIGHING: usize = 10_000;
 /// From the last join to the measurements.
 const SETTLE: Duration = Duration::from_secs(120);
@@ -70,7 +70,7 @@ fn run(setup: &Setup<'_>) -> Report {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let found = matches!(done.outcome, Some(Outcome::Closest(closest)) if closest == done.note);
+            let found = matches!(done.outcome, Some(Ok(Outcome::Closest(closest))) if closest == done.note);
             exact.push(if found { 100.0 } else { 0.0 });
             requests.push(f64::from(done.effort.requests));
         },
@@ -114,7 +114,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let same = if same { 1.0 } else { 0.0 };
     report.push(Row::new("same seed, same hash (1 is yes)", "", same).target(Target::AtLeast(1.0)));
     report.notes.push(format!(
-        "Memory is what the process holds after the join and not before; the hash is that of {} nodes, made twice.",
+        "Memory is the growth of the process during the join; the hash is compared between two runs with {} nodes.",
         nodes.min(TWICE)
     ));
     report.close(&world);
@@ -128,7 +128,7 @@ fn build(setup: &Setup<'_>, nodes: usize) -> World {
         ..Parameters::default()
     });
     if setup.nodes > LARGE {
-        // Each that waits for a place would be a tenth of such a table.
+        // Each replacement contact would add a tenth to such a table.
         config.table.replacements = 0;
     }
     let mut world = setup.world(Links::quick());

@@ -1,13 +1,12 @@
-//! Experiment 4: how fast a value comes, with internet-like delays and many dead contacts.
+//! Experiment 4: read latency with internet-like delays and many dead contacts.
 //!
-//! Values are put into a healthy network. Then a share of all nodes dies without a word, so that the tables of the
-//! others hold as many dead contacts, and the values are read by nodes that do not hold them. Once with connections to
-//! everybody (*warm links*), which is what the published figures speak of, and once with the pool of a real node (*cold
-//! links*).
+//! Values are put into a healthy network. A share of the nodes then crashes, leaving the same share of dead contacts in
+//! routing tables, and nodes that do not hold the values read them. One run has connections between all nodes (*warm
+//! links*), as the published figures assume; another has the connection pool of a real node (*cold links*).
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Effort, Key, Kind, Outcome, Read};
+use kad_core::{Command, Config, Duration, Key, Kind, Outcome, QueryStats, Read};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, put_anywhere};
@@ -17,8 +16,8 @@ use crate::{Growth, Links, Site, World};
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "sub-second",
     number: 4,
-    question: "How long does a value take to come, with internet-like delays and 15 % of dead contacts?",
-    source: "Jimenez et al. 2011 (Mainline): under a second; Trautwein et al. 2022 (IPFS): walks of 619 ms on average",
+    question: "How long does it take to read a value, with internet-like delays and 15 % dead contacts?",
+    source: "Jimenez et al. 2011 (Mainline): under a second; Trautwein et al. 2022 (IPFS): lookups take 619 ms on average",
     nodes: 10_000,
     small: 500,
     memory: |nodes| nodes as u64 * (3 * node_bytes(nodes, 20) + 4_096),
@@ -38,7 +37,7 @@ const WARM_AND_WIDE: &str = "warm, wide buckets";
 /// Operations of each kind; with fewer, a 99th percentile is the one slowest.
 const FEWEST: usize = 400;
 const MOST: usize = 2_000;
-/// Operations begun in a second, all over the network.
+/// Operations begun per second, all over the network.
 const PER_SECOND: f64 = 50.0;
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -87,8 +86,8 @@ fn run(setup: &Setup<'_>) -> Report {
     });
     of_reads(&mut report, &mut reads, WARM_AND_WIDE, false);
     report.notes.push(format!(
-        "Wide: the first buckets hold {WIDE:?} contacts, which is for nodes that read much; the targets are those of the \
-         defaults."
+        "Wide: the first buckets hold {WIDE:?} contacts, for nodes that read often; the targets are those of the \
+         default settings."
     ));
     report.close(&world);
     report.charts.push(chart);
@@ -122,7 +121,7 @@ fn operations(nodes: usize) -> usize {
     (nodes / 4).clamp(FEWEST, MOST)
 }
 
-/// A share of the nodes dies without a word.
+/// Crashes a share of the nodes.
 fn kill(world: &mut World, nodes: usize) {
     for _ in 0..(nodes as f64 * DEAD) as usize {
         let victim = world.anyone();
@@ -139,14 +138,14 @@ struct Round {
 }
 
 impl Round {
-    fn add(&mut self, good: bool, effort: &Effort) {
+    fn add(&mut self, good: bool, effort: &QueryStats) {
         self.good.push(if good { 100.0 } else { 0.0 });
         self.took.push(effort.took.as_secs_f64() * 1000.0);
         self.requests.push(f64::from(effort.requests));
     }
 }
 
-/// Puts so many values.
+/// Puts `count` values.
 fn put(world: &mut World, count: usize) -> Vec<Key> {
     let mut keys = Vec::new();
     let expiry = world.now().unix + Duration::from_secs(86_400);
@@ -185,7 +184,8 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
             (reader, Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
-            let found = matches!(&done.outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
+            let found =
+                matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
             round.add(found, &done.effort);
         },
     );
@@ -205,7 +205,7 @@ fn look_up(world: &mut World, count: usize) -> Round {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let exact = matches!(done.outcome, Some(Outcome::Closest(closest)) if closest == done.note);
+            let exact = matches!(done.outcome, Some(Ok(Outcome::Closest(closest))) if closest == done.note);
             round.add(exact, &done.effort);
         },
     );

@@ -1,8 +1,7 @@
-//! Experiment 8: what it costs one node to keep many keys alive.
+//! Experiment 8: the cost of republishing many keys from one node.
 //!
-//! One node owns all the keys. All others lose what they hold, so that only the owner can bring it back, and then the
-//! owner has the time of one cycle. What go-libp2p's sweep shows is that the lookups of a cycle need not grow with the
-//! number of keys.
+//! One node owns all keys. All others lose their records, and the owner has one cycle to restore them. go-libp2p's
+//! sweep shows that the lookups per cycle need not grow with the number of keys.
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const KEYS_PER_NODE: usize = 10;
 /// The same network with a tenth of the keys shows what does not depend on their number.
 const FEWER: usize = 10;
-/// Puts in a second, while the keys are published for the first time.
+/// Puts per second, while the keys are published for the first time.
 const PER_SECOND: f64 = 200.0;
 /// The interval in which the owner stores everything again.
 const CYCLE: Duration = Duration::from_secs(3 * 3_600);
@@ -85,18 +84,18 @@ fn run(setup: &Setup<'_>) -> Report {
         many.stats.late_by.as_secs_f64(),
     ));
     report.notes.push(format!(
-        "In memory the owner has a page of at most 64 records for each of {} regions at once. Put one by one, each key takes a lookup of \
-         some 27 requests.",
-        Config::default().max_replications,
+        "The owner has at most one page of 64 records in memory for each of {} regions. Published one by one, each \
+         key takes a lookup of about 27 requests.",
+        kad_core::MAX_REPUBLISHED_REGIONS,
     ));
     report
 }
 
 fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     let mut config = Config::default();
-    // Nobody else moves records meanwhile, so all that is sent is the owner's.
+    // No other node moves records meanwhile, so all traffic is the owner's.
     let never = Duration::from_secs(30 * 86_400);
-    (config.repair, config.first_repair, config.look_after) = (never, never, never);
+    config.repair = never;
     let mut owner = config.clone();
     owner.republish = CYCLE;
     let mut world = setup.world(Links::quick());

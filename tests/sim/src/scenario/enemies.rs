@@ -1,4 +1,4 @@
-//! Who turns against the network, and how.
+//! Sets up the adversaries of a scenario.
 
 use kad_core::{Duration, Key, NodeId};
 
@@ -6,10 +6,10 @@ use super::{Group, Kind, Members, Near, Scenario};
 use crate::adversary::{Adversary, Flooding, Lying, Silent};
 use crate::{Site, World};
 
-/// Between two sybils that join.
+/// Between two Sybils that join.
 const SYBIL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Nodes turn into adversaries: some that are there, some that join for it.
+/// Turns existing nodes and newly joined Sybils into adversaries.
 pub(super) fn turn(world: &mut World, scenario: &Scenario, first_value: Option<Key>) {
     let honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.machine(node).is_some())
@@ -21,7 +21,7 @@ pub(super) fn turn(world: &mut World, scenario: &Scenario, first_value: Option<K
         let members = match group.members {
             Members::Share(share) => {
                 let turned = (share * honest.len() as f64).round() as usize;
-                // Somebody is left to ask.
+                // Leaves one honest node to issue queries.
                 let turned = turned.min(shuffled.len().saturating_sub(1));
                 shuffled.split_off(shuffled.len() - turned)
             }
@@ -41,7 +41,7 @@ pub(super) fn turn(world: &mut World, scenario: &Scenario, first_value: Option<K
     }
 }
 
-/// Nodes that join to turn: all over the place, or nearer to a key than anybody honest.
+/// Adds Sybil nodes, with ids that are random or nearer to a key than any honest node.
 fn sybils(
     world: &mut World,
     scenario: &Scenario,
@@ -79,7 +79,7 @@ fn sybils(
     members
 }
 
-/// A random id that shares so many leading bits with a key.
+/// A random id that shares at least `shared` leading bits with a key.
 fn beside(world: &mut World, key: Key, shared: u32) -> NodeId {
     let (mut limbs, random) = (key.to_limbs(), world.dice().key().to_limbs());
     for (place, (limb, random)) in limbs.iter_mut().zip(random).enumerate() {
@@ -134,7 +134,7 @@ mod tests {
                 .iter()
                 .all(|sybil| sybil.id.distance(key) < nearest)
         );
-        // They joined as anybody does, so others know them.
+        // They joined normally, so they are in routing tables.
         let known = |node: usize| {
             let table = world.machine(node).expect("nobody goes").table();
             table
@@ -152,7 +152,7 @@ mod tests {
             let key = world.dice().key();
             let ids: Vec<_> = (0..200).map(|_| beside(&mut world, key, shared)).collect();
             let zeros = ids.iter().map(|id| id.distance(key).leading_zeros());
-            // Of 200 none that shares no more than it must would be a wonder.
+            // Among 200 ids, one almost certainly shares only the required bits.
             assert_eq!(zeros.min(), Some(shared));
         }
     }

@@ -1,9 +1,9 @@
-//! What is wrong with a scenario file, and where.
+//! Errors in scenario files, with their positions.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// A scenario file that cannot be used. Says which file, and where it can, which line and which field.
+/// An error in a scenario file, with the line and field if known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ScenarioError {
@@ -42,7 +42,7 @@ impl ScenarioError {
         }
     }
 
-    /// Something that is wrong at a place of the text.
+    /// An error at an offset in the text.
     pub(super) fn at(file: &Path, text: &str, offset: usize, what: impl Into<String>) -> Self {
         let before = text.get(..offset).unwrap_or(text);
         Self {
@@ -54,11 +54,11 @@ impl ScenarioError {
 }
 
 impl ScenarioError {
-    /// What the parser says, in one line where it would draw.
+    /// Converts a parser error into a one-line message.
     pub(super) fn parsing(file: &Path, text: &str, error: &toml::de::Error) -> Self {
         let words: Vec<&str> = error.message().split_whitespace().collect();
         let what = words.join(" ");
-        // A table that is missing is missing nowhere in particular.
+        // A missing table has no position.
         let is_nowhere = |start: usize| start == 0 && what.starts_with("missing field");
         match error.span() {
             Some(span) if !is_nowhere(span.start) => Self::at(file, text, span.start, what),
@@ -67,7 +67,7 @@ impl ScenarioError {
     }
 }
 
-/// The field that a place of the text belongs to: the last one that begins on its line or before, below its table.
+/// The field that an offset in the text belongs to: the last one that begins on its line or before, below its table.
 /// Values of several lines and inline tables count to the field that holds them.
 fn field(text: &str, offset: usize) -> Option<String> {
     let end = text[offset..].find('\n').map_or(text.len(), |end| offset + end);

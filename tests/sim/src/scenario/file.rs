@@ -1,4 +1,4 @@
-//! The tables and fields of a scenario file; those that nobody knows are refused.
+//! The tables and fields of a scenario file; unknown ones are rejected.
 
 use std::path::PathBuf;
 
@@ -55,29 +55,16 @@ pub(super) struct ConfigTable {
     pub(super) alpha: Option<Count>,
     pub(super) paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
     pub(super) max_paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
-    pub(super) widen: Option<bool>,
+    pub(super) sybil_defence: Option<bool>,
     pub(super) refresh: Option<Span>,
-    pub(super) first_refresh: Option<Span>,
-    pub(super) look_after: Option<Span>,
     pub(super) repair: Option<Span>,
-    pub(super) first_repair: Option<Span>,
-    pub(super) repair_peers: Option<Count>,
     pub(super) republish: Option<Span>,
-    pub(super) lifetime: Option<Span>,
-    pub(super) expire: Option<Span>,
-    pub(super) cache_bytes: Option<Between<0, { 1 << 30 }>>,
     pub(super) max_queries: Option<Count>,
-    pub(super) query_timeout: Option<Span>,
     pub(super) max_pending_requests: Option<Count>,
-    pub(super) rewrite_burst: Option<Count>,
     pub(super) rewrite_every: Option<Span>,
-    pub(super) max_probes: Option<Count>,
-    pub(super) shun: Option<Span>,
-    pub(super) max_replications: Option<Count>,
-    pub(super) write_quorum: Option<Count>,
-    pub(super) read_quorum: Option<Count>,
+    pub(super) failed_peer_timeout: Option<Span>,
     pub(super) table: TableTable,
-    pub(super) patience: PatienceTable,
+    pub(super) timeouts: TimeoutsTable,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -103,7 +90,7 @@ pub(super) enum Groups {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct PatienceTable {
+pub(super) struct TimeoutsTable {
     pub(super) floor: Option<Span>,
     pub(super) cap: Option<Span>,
     pub(super) initial: Option<Span>,

@@ -1,9 +1,9 @@
-//! What the network is asked, and what came of it.
+//! The load of a scenario and its results.
 
 use std::collections::BTreeMap;
 
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Duration, Effort, Instant, Key, Kind, Outcome, QueryId, Read, Record};
+use kad_core::{Command, Duration, Instant, Key, Kind, Outcome, QueryId, QueryStats, Read, Record};
 
 use super::Scenario;
 use crate::report::{Chart, Curve, Report, Row, Samples};
@@ -12,7 +12,7 @@ use crate::{Happening, Traffic, World};
 /// How long values live: the longest that a network with default parameters allows.
 const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Asks, and counts what comes of it.
+/// Starts queries and counts their outcomes.
 pub(super) struct Driver {
     k: usize,
     write_quorum: usize,
@@ -20,7 +20,7 @@ pub(super) struct Driver {
     first_values: Vec<Vec<u8>>,
     /// What can be read, and since when it is there, oldest first.
     stored: Vec<(Key, Instant)>,
-    /// Whose end is waited for; bounded by the rate of the load and the life of a query.
+    /// Pending queries; bounded by the rate of the load and the lifetime of a query.
     asked: BTreeMap<QueryId, Asked>,
     measuring: bool,
     lookups: Tally,
@@ -50,7 +50,7 @@ enum What {
 struct Tally {
     ended: u64,
     succeeded: u64,
-    /// Whoever asked went down first.
+    /// Queries whose node went down first.
     abandoned: u64,
     milliseconds: Samples,
     hops: Samples,
@@ -59,7 +59,7 @@ struct Tally {
 }
 
 impl Tally {
-    fn end(&mut self, succeeded: bool, effort: &Effort) {
+    fn end(&mut self, succeeded: bool, effort: &QueryStats) {
         self.ended += 1;
         self.succeeded += u64::from(succeeded);
         self.hops.push(effort.hops.into());
@@ -97,7 +97,7 @@ impl Driver {
         let value_bytes = scenario.load.value_bytes;
         Self {
             k: scenario.config.k,
-            write_quorum: scenario.config.write_quorum,
+            write_quorum: scenario.config.write_quorum(),
             value_bytes,
             first_values: (0..scenario.load.values)
                 .map(|_| value(world, value_bytes))
@@ -130,13 +130,13 @@ impl Driver {
         self.stored.push((key, now));
     }
 
-    /// What is asked from now on counts.
+    /// Starts the measurement.
     pub(super) fn begin(&mut self, world: &World) {
         self.measuring = true;
         self.began = (world.now().monotonic, world.traffic());
     }
 
-    /// What is asked from now on does not count any more.
+    /// Ends the measurement: later queries do not count.
     pub(super) fn end(&mut self, world: &World) {
         self.measuring = false;
         let (at, traffic) = self.began;
@@ -193,7 +193,7 @@ impl Driver {
 
     fn ask(&mut self, world: &mut World, what: What, command: Command<crate::Place>) {
         if world.serving().is_empty() {
-            return; // Nobody is up to ask.
+            return; // No node is running.
         }
         let node = world.anyone();
         let query = world.command(node, command);
@@ -210,7 +210,7 @@ impl Driver {
                 ..
             } => {
                 if let Some(asked) = self.asked.remove(&query) {
-                    self.finished(world, &asked, &outcome, &effort);
+                    self.finished(world, &asked, outcome.as_ref().ok(), &effort);
                 }
             }
             Happening::Down { node } => {
@@ -227,10 +227,16 @@ impl Driver {
         }
     }
 
-    fn finished(&mut self, world: &World, asked: &Asked, outcome: &Outcome<crate::Place>, effort: &Effort) {
+    fn finished(
+        &mut self,
+        world: &World,
+        asked: &Asked,
+        outcome: Option<&Outcome<crate::Place>>,
+        effort: &QueryStats,
+    ) {
         match asked.what {
             What::Lookup(target) if asked.measured => {
-                let Outcome::Closest(found) = outcome else {
+                let Some(Outcome::Closest(found)) = outcome else {
                     return self.lookups.end(false, effort);
                 };
                 self.lookups.end(!found.is_empty(), effort);
@@ -245,7 +251,7 @@ impl Driver {
             What::Lookup(_) => {}
             What::Put(key) => {
                 let holders = match outcome {
-                    Outcome::Stored { holders, .. } => holders.len(),
+                    Some(Outcome::Stored { holders, .. }) => holders.len(),
                     _ => 0,
                 };
                 if holders > 0 {
@@ -257,7 +263,7 @@ impl Driver {
                 }
             }
             What::Get if asked.measured => {
-                let found = matches!(outcome, Outcome::Found { records, .. } if !records.is_empty());
+                let found = matches!(outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
                 self.gets.end(found, effort);
             }
             What::Get => {}
@@ -309,14 +315,14 @@ impl Driver {
     }
 }
 
-/// A value that nobody has stored yet.
+/// Generates a new value.
 fn value(world: &mut World, bytes: usize) -> Vec<u8> {
     let mut value = world.dice().roll().to_be_bytes().to_vec();
     value.resize(bytes, 0);
     value
 }
 
-/// The record of a value, with the longest life from now on. `None` only if the rules of the world forbade it.
+/// The record of a value, with the longest lifetime from now on. `None` only if the rules of the world forbade it.
 pub(super) fn record(world: &World, value: &[u8]) -> Option<Record> {
     let now = world.now().unix;
     Record::immutable(value, now + LIFETIME, world.rules(), now).ok()

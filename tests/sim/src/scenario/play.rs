@@ -1,4 +1,4 @@
-//! A scenario from beginning to end.
+//! Runs the phases of a scenario.
 
 use kad_core::{Command, Duration, Outcome, Record};
 
@@ -58,7 +58,7 @@ pub(super) fn play(scenario: &Scenario, setup: &Setup<'_>) -> Report {
         report.charts.push(up.chart);
     }
     report.notes.push(
-        "answers are compared with those who were up when they came; queries end with whoever asked"
+        "results are compared with the nodes that were up at that moment; queries end when their node goes down"
             .to_owned(),
     );
     report.close(&world);
@@ -94,7 +94,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
             enough: usize::MAX,
         };
         let (outcome, _) = world.ask(node, store);
-        if let Outcome::Stored { holders, .. } = outcome
+        if let Ok(Outcome::Stored { holders, .. }) = outcome
             && !holders.is_empty()
         {
             driver.is_stored(key, world.now().monotonic);
@@ -103,7 +103,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
     }
 }
 
-/// A share of the nodes dies without a word.
+/// Crashes a share of the nodes.
 fn bury(world: &mut World, share: f64) {
     let mut honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.machine(node).is_some())
@@ -113,7 +113,7 @@ fn bury(world: &mut World, share: f64) {
     honest.iter().take(dead).for_each(|&node| world.kill(node));
 }
 
-/// Who is not up at the beginning of a trace goes down; from then on the trace has the say.
+/// Stops the nodes that are down at the start of the trace, then replays it.
 fn follow(world: &mut World, trace: &crate::SessionTrace, scenario: &Scenario) {
     let mut up = vec![false; trace.nodes()];
     for &(node, from, _) in &trace.sessions {
@@ -166,8 +166,8 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
         on(world, scenario, driver, setup, happening);
     }
     driver.end(world);
-    // No more is asked; what was asked has its time to end.
-    let last = world.now().monotonic + 2 * scenario.config.query_timeout;
+    // Lets pending queries finish without starting new ones.
+    let last = world.now().monotonic + 2 * kad_core::QUERY_TIMEOUT;
     while driver.waits() {
         match world.next(last) {
             Some(Happening::Woke { .. } | Happening::Up { .. }) => {}
@@ -226,7 +226,7 @@ fn on(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup: &Setup
     }
 }
 
-/// The next one of its kind; they come without memory, so many a second in the whole network.
+/// Schedules the next operation of a kind, as a Poisson process over the whole network.
 fn plan(world: &mut World, scenario: &Scenario, wake: Wake, nodes: usize) {
     let rate = match wake {
         Wake::Lookup => scenario.load.lookups,

@@ -1,4 +1,4 @@
-//! From a scenario file to a scenario.
+//! Parses and validates a scenario file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::{Delay, Growth, Links, Returns, SessionTrace, Sessions, Site};
 /// A session trace of more bytes has more sessions than [`MAX_TRACE`](crate::MAX_TRACE).
 const MAX_TRACE_BYTES: u64 = 1 << 30;
 
-/// What cannot be seen in one field alone: where, and what is wrong.
+/// An error that involves several fields: its offset and message.
 type Mistake = (usize, String);
 
 /// Reads the text of a scenario.
@@ -109,32 +109,22 @@ fn config(table: &ConfigTable) -> Config {
     set(&mut parameters.k, table.k.map(|k| k.get() as u16));
     let mut config = Config::for_network(&parameters);
     set(&mut config.alpha, count(table.alpha));
-    set(&mut config.paths, table.paths.map(Between::get));
-    set(&mut config.max_paths, table.max_paths.map(Between::get));
-    set(&mut config.widen, table.widen);
+    set(&mut config.tuning.paths, table.paths.map(Between::get));
+    set(&mut config.tuning.max_paths, table.max_paths.map(Between::get));
+    set(&mut config.tuning.sybil_defence, table.sybil_defence);
     set(&mut config.refresh, span(table.refresh));
-    set(&mut config.first_refresh, span(table.first_refresh));
-    set(&mut config.look_after, span(table.look_after));
     set(&mut config.repair, span(table.repair));
-    set(&mut config.first_repair, span(table.first_repair));
-    set(&mut config.repair_peers, count(table.repair_peers));
     set(&mut config.republish, span(table.republish));
-    set(&mut config.lifetime, span(table.lifetime));
-    set(&mut config.expire, span(table.expire));
-    set(&mut config.cache_bytes, table.cache_bytes.map(Between::get));
     set(&mut config.max_queries, count(table.max_queries));
-    set(&mut config.query_timeout, span(table.query_timeout));
     set(
-        &mut config.max_pending_requests,
+        &mut config.tuning.max_pending_requests,
         count(table.max_pending_requests),
     );
-    set(&mut config.rewrite_burst, count(table.rewrite_burst));
-    set(&mut config.rewrite_every, span(table.rewrite_every));
-    set(&mut config.max_probes, count(table.max_probes));
-    set(&mut config.shun, span(table.shun));
-    set(&mut config.max_replications, count(table.max_replications));
-    set(&mut config.write_quorum, count(table.write_quorum));
-    set(&mut config.read_quorum, count(table.read_quorum));
+    set(&mut config.tuning.rewrite_every, span(table.rewrite_every));
+    set(
+        &mut config.tuning.failed_peer_timeout,
+        span(table.failed_peer_timeout),
+    );
     set(
         &mut config.table.bucket_size,
         table.table.bucket_size.map(Between::get),
@@ -160,11 +150,17 @@ fn config(table: &ConfigTable) -> Config {
     if let Groups::Unlimited = table.table.groups {
         config.table.groups = GroupLimits::NONE;
     }
-    set(&mut config.patience.floor, span(table.patience.floor));
-    set(&mut config.patience.cap, span(table.patience.cap));
-    set(&mut config.patience.initial, span(table.patience.initial));
-    set(&mut config.patience.store_floor, span(table.patience.store_floor));
-    set(&mut config.patience.hedge_floor, span(table.patience.hedge_floor));
+    set(&mut config.tuning.timeouts.floor, span(table.timeouts.floor));
+    set(&mut config.tuning.timeouts.cap, span(table.timeouts.cap));
+    set(&mut config.tuning.timeouts.initial, span(table.timeouts.initial));
+    set(
+        &mut config.tuning.timeouts.store_floor,
+        span(table.timeouts.store_floor),
+    );
+    set(
+        &mut config.tuning.timeouts.hedge_floor,
+        span(table.timeouts.hedge_floor),
+    );
     config
 }
 
@@ -174,7 +170,7 @@ fn links(table: &LinksTable) -> Links {
         delay: match table.delay {
             None => default.delay,
             Some(DelayTable::Internet { scale }) => Delay::Internet { scale: scale.0 },
-            // In either order: both are the ends of one span.
+            // The bounds may be given in either order.
             Some(DelayTable::Even { shortest, longest }) => Delay::Even {
                 shortest: shortest.0.min(longest.0),
                 longest: shortest.0.max(longest.0),

@@ -1,4 +1,4 @@
-//! What the routing tables know in the end, compared with who is there.
+//! Compares the final routing tables with the running nodes.
 
 use crate::World;
 use crate::report::{Chart, Curve, Report, Row};
@@ -6,7 +6,7 @@ use crate::report::{Chart, Curve, Report, Row};
 /// Tables that are looked into; more would not change the figures by what their noise is.
 const SAMPLE: usize = 2_000;
 
-/// A bucket is far if it has so many times more nodes to choose from than places, on average.
+/// A bucket is far if it has on average four times as many candidates as slots.
 const FAR: f64 = 4.0;
 
 /// Buckets with fewer contacts in all tables are not drawn: their shares are noise.

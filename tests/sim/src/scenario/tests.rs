@@ -1,4 +1,4 @@
-//! What scenario files may say, and how mistakes in them are told.
+//! Tests of scenario files and their error messages.
 
 use super::*;
 use crate::experiments::Unwatched;

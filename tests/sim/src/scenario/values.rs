@@ -1,4 +1,4 @@
-//! Values of scenario files that prove themselves when they are read, so that a mistake is told with its line.
+//! Scenario values that are validated during parsing, so that errors carry a line number.
 
 use std::str::FromStr;
 
@@ -23,7 +23,7 @@ impl TryFrom<f64> for Share {
     }
 }
 
-/// How often something happens in a second.
+/// How often something happens per second.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize)]
 #[serde(try_from = "f64")]
 pub(super) struct Rate(pub(super) f64);
@@ -81,7 +81,7 @@ impl<const LEAST: i64, const MOST: i64> Between<LEAST, MOST> {
 /// How many; a million is more than any of these things.
 pub(super) type Count = Between<1, 1_000_000>;
 
-/// A span of time as people write it. Up to a hundred days, beyond which no run comes to an end.
+/// A human-readable duration of at most 100 days; longer runs would not finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) struct Span(pub(super) Duration);
@@ -119,7 +119,7 @@ impl TryFrom<String> for LinesName {
     }
 }
 
-/// Which key sybils gather at.
+/// Which key Sybils gather at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) enum Spot {

@@ -131,8 +131,8 @@ impl World {
         half(one) + half(other)
     }
 
-    /// Whether a request is so large that congestion control holds it back while the uplink is busy. Its sender is told
-    /// when the peer's host has it.
+    /// Whether a request is so large that congestion control holds it back while the uplink is busy. Its sender is
+    /// notified when the peer's host has it.
     pub(super) fn waits_for_uplink(&self, request: &Request) -> bool {
         self.bytes(|| request_bytes(request)) > FIRST_FLIGHT
     }
@@ -186,7 +186,7 @@ mod tests {
             enough: usize::MAX,
         };
         let (outcome, effort) = world.ask(node, store);
-        let Outcome::Stored { holders, .. } = outcome else {
+        let Ok(Outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
         (effort.took.as_secs_f64(), holders.len())

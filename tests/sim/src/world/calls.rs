@@ -1,31 +1,31 @@
-//! Requests under way, from where they leave to where their answers arrive.
+//! In-flight requests, tracked until their responses arrive.
 
 use kad_core::{Instant, RequestId};
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Call {
-    /// Who asks.
+    /// The requester.
     pub(super) by: u32,
-    /// Whom.
+    /// The receiver.
     pub(super) to: u32,
-    /// Which life of the asker.
+    /// The requester's epoch.
     pub(super) epoch: u32,
-    /// The asker's name for it.
+    /// The id that the requester assigned.
     pub(super) id: RequestId,
-    /// When it left, over a connection that stood.
+    /// When it was sent, after any handshake.
     pub(super) sent: Instant,
     /// Whether the time until the answer is a round trip.
     pub(super) timed: bool,
     /// Whether it makes a connection.
     pub(super) dials: bool,
-    /// From which port its asker is seen to ask, to which it goes, and from which the answer is seen to come.
+    /// The request's observed source port, its destination port, and the response's observed source port.
     pub(super) seen: u16,
     pub(super) port: u16,
     pub(super) answered: u16,
 }
 
-/// Names a call; never names two.
+/// The unique id of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CallId {
     place: u32,

@@ -1,4 +1,4 @@
-//! Joining, leaving and coming back.
+//! Churn: nodes join, leave and return.
 
 use super::*;
 use crate::sessions::{Returns, SessionTrace};
@@ -6,14 +6,14 @@ use crate::sessions::{Returns, SessionTrace};
 /// How fast a network grows by nodes that join it.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Growth {
-    /// Joins in a second, as a share of those that are there already.
+    /// Joins per second, as a share of the existing nodes.
     pub share: f64,
-    /// Never more joins in a second.
+    /// The maximum number of joins per second.
     pub most: f64,
 }
 
 impl Default for Growth {
-    /// A tenth in a second, at most a thousand.
+    /// 10 % per second, at most 1,000 joins.
     fn default() -> Self {
         Self {
             share: 0.1,
@@ -28,7 +28,7 @@ const REMEMBERED: usize = kad_core::MAX_SEEDS;
 /// Until a node that could not join tries again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Nodes through which one may join that is not told otherwise.
+/// The default number of bootstrap nodes.
 const ENTRANCES: usize = 8;
 
 impl World {
@@ -38,7 +38,7 @@ impl World {
         self.grow_watched(nodes, site, config, growth, |_| {});
     }
 
-    /// As [`grow`](Self::grow), telling how many there are from time to time.
+    /// As [`grow`](Self::grow), reporting the number of nodes periodically.
     pub fn grow_watched(
         &mut self,
         nodes: usize,
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// Lets a node look for the others: through those whom it remembers and the entrances of the world.
+    /// Starts a node's join through its saved contacts and the bootstrap nodes.
     pub fn join(&mut self, number: usize) {
         let node = &self.nodes[number];
         let (me, mut contacts) = (node.id, node.remembered.clone());
@@ -81,43 +81,38 @@ impl World {
         }
         let query = QueryId(OWN_QUERY | self.next_query);
         self.next_query += 1;
-        self.feed(
-            number as u32,
-            Input::Command {
-                query,
-                command: Command::Bootstrap { contacts },
-            },
-        );
+        self.start_query(number as u32, query, Command::Bootstrap { contacts });
     }
 
-    /// Whoever joins from now on asks this node as well, besides those whom it remembers.
+    /// Adds a bootstrap node for later joins.
     pub fn enter_through(&mut self, number: usize) {
         self.entrances.push(self.contact(number));
     }
 
-    /// As [`join`](Self::join), of a node behind a NAT: first only a few random entrances are asked where it is and
-    /// whether strangers reach it, and it joins a while later. Whom it has talked to by then is no stranger any more.
+    /// As [`join`](Self::join), for a node behind a NAT. The node first has its address and reachability checked by
+    /// `asked` random bootstrap nodes, and joins after `span`. Peers that it has contacted cannot prove its
+    /// reachability.
     pub fn join_after(&mut self, number: usize, asked: usize, span: Duration) {
         let mut entrances = self.entrances.clone();
         self.dice.shuffle(&mut entrances);
         entrances.retain(|entrance| entrance.id != self.nodes[number].id);
         for contact in entrances.into_iter().take(asked) {
-            self.say_hello(number as u32, contact.address.number() as u32);
+            self.dial(number as u32, contact.address.number() as u32);
         }
         let epoch = self.nodes[number].epoch;
         let node = number as u32;
         self.queue.push(self.now + span, Arrival::Join { node, epoch });
     }
 
-    /// A node that lost everybody, or found nobody, tries again soon.
+    /// Schedules another join for a node without contacts.
     pub(super) fn rejoin(&mut self, number: u32) {
         let epoch = self.nodes[number as usize].epoch;
         self.queue
             .push(self.now + RETRY, Arrival::Join { node: number, epoch });
     }
 
-    /// Gives the nodes that are up a session each, found under way, and lets them come and go from now on. The world's
-    /// entrances are a few that are up, chosen anew as these go down.
+    /// Starts churn, with each running node partway through a session. The bootstrap nodes are a few running nodes,
+    /// replaced as they go down.
     pub fn churn(&mut self, sessions: Sessions) {
         for number in 0..self.nodes.len() as u32 {
             if self.nodes[number as usize].machine().is_some() {
@@ -141,7 +136,7 @@ impl World {
             let after = |at: Instant| self.now + at.since(Instant::ZERO);
             let (up, down) = (after(up), after(down));
             self.queue.push(up, Arrival::Up { node });
-            // Whatever life it is in by then, this one ends.
+            // Stops the node in whichever epoch it is by then.
             self.queue.push(
                 down,
                 Arrival::Down {
@@ -152,7 +147,7 @@ impl World {
         }
     }
 
-    /// A node goes down without a word, and does not come back by itself.
+    /// Stops a node without notifying its peers. It does not restart by itself.
     pub fn kill(&mut self, number: usize) {
         self.stop(number as u32);
     }
@@ -227,7 +222,7 @@ impl World {
         self.hang_up(number);
     }
 
-    /// A network that people use keeps its list of entrances up.
+    /// Replaces stopped bootstrap nodes, as the operators of a real network would.
     fn refresh_entrances(&mut self) {
         let serving = &self.serving;
         self.entrances.retain(|entrance| serving.contains(entrance.id));

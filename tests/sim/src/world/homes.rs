@@ -1,78 +1,63 @@
-//! Nodes behind NATs: what stands in front of each, and the machines of `kad_net::nat` that decide what it does about
-//! it.
+//! Nodes behind NATs: the NAT model and NAT agent of each.
 //!
-//! A world has none of this until [`World::settle`] is called for its first node, and then for all of them. From then
-//! on each message goes through the NATs of both ends (`packets.rs`); who talks to whom tells the machines where they
-//! are and who could help (`reach.rs`); and nodes can be told to connect (`meet.rs`, `punches.rs`).
+//! To enable NATs, call [`World::settle`] for every node. From then on each message goes through the NATs of both ends
+//! (`packets.rs`). The world drives the agent of `kad_net::nat` (`agent.rs`), as the transport does, and nodes can
+//! connect to each other (`meet.rs`, `punches.rs`).
 
+mod agent;
 mod meet;
 mod packets;
-mod places;
 mod punches;
-mod reach;
 mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use kad_core::{Input, Instant, NodeId};
+use kad_core::{Input, Instant};
+use kad_net::nat::agent::{Agent, AgentConfig, Event, LocalNetwork};
 use kad_net::nat::contacted::Contacted;
-use kad_net::nat::coordinator::Coordinator;
-use kad_net::nat::dial_back::{self, DialBack};
-use kad_net::nat::model::{Nat, PORT};
-use kad_net::nat::observation::{Family, NatClass, Observations, Place as Observed};
-use kad_net::nat::reachability::{self, Reachability, ReachabilityConfig};
-use kad_net::nat::relay::{Relay, RelayConfig, RelayStats};
-use kad_net::nat::reservations::Reservations;
+use kad_net::nat::model::{Mapping, Nat, PORT};
+use kad_net::nat::observation::{Family, NatClass};
+use kad_net::nat::reachability::ReachabilityConfig;
+use kad_net::nat::relay::{Relay, RelayConfig, RelayStats, SessionId};
 use kad_net::wire::Scope;
 
+use self::agent::Pending;
 pub(super) use self::meet::{Errand, Talk};
 use self::punches::Attempt;
 pub(super) use self::words::Word;
 use super::{Arrival, Mind, World};
-use crate::Dice;
 use crate::nat::{Front, MAX_HOSTS, Meeting, Role, RoleChoice, host};
+use crate::{Dice, Links};
 
-/// The one socket of every node, in the family that all of them have.
-const SOCKET: Observed = Observed {
-    port: PORT,
-    family: Family::V4,
-};
-
-/// Addresses of all nodes are such as the internet has.
+/// All nodes have global addresses.
 const SCOPE: Scope = Scope::Global;
 
-/// One node's place behind its NAT.
+/// Interval of refreshes at relays, as in the transport.
+const REFRESH: kad_core::Duration = kad_core::Duration::from_secs(15);
+
+/// A node behind its NAT.
 pub(super) struct Home {
     nat: Nat,
     front: Front,
     choice: RoleChoice,
-    observations: Observations,
-    reachability: Reachability,
-    dial_back: DialBack,
-    reservations: Reservations,
+    agent: Agent,
     relay: Relay,
-    coordinator: Coordinator,
     contacted: Contacted,
-    /// To whom it has a connection that it has opened itself, when they were asked, and those of them that help.
+    network: LocalNetwork,
+    /// Peers to which it has opened a connection.
     dialled: BTreeSet<u32>,
-    asked: BTreeMap<u32, Instant>,
-    observers: BTreeSet<u32>,
-    /// The addresses that it last took for its own.
-    addresses: Vec<SocketAddr>,
-    /// Checks that it has passed on, and for whom.
-    passed: BTreeMap<[u8; 16], (u32, u16)>,
-    /// Relays at which it has a place, when they last answered, and the how manieth place that is.
-    kept: BTreeMap<NodeId, (Instant, u32)>,
-    keeps: u32,
-    /// Where those who have a place here, or want one, are seen.
-    legs: BTreeMap<NodeId, SocketAddr>,
+    /// Requests without an answer, by their ids.
+    pending: BTreeMap<u64, Pending>,
+    next_request: u64,
+    /// Sessions that it relays, and their connection attempts.
+    sessions: BTreeMap<SessionId, u32>,
     attempts: BTreeMap<u32, Attempt>,
     timer: Instant,
     served: Served,
 }
 
-/// What a node has been to others.
+/// The history of a node as a server and relay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Served {
     /// When it came up.
@@ -85,14 +70,14 @@ pub struct Served {
     pub changes: u32,
     /// Sessions that were opened through it.
     pub sessions: u32,
-    /// The most of them at a time.
+    /// The peak number of concurrent sessions.
     pub most_sessions: usize,
-    /// The most places that it gave at a time.
+    /// The peak number of reservations.
     pub most_places: usize,
 }
 
 impl World {
-    /// Puts something in front of a node, which is there already and has not talked to anybody.
+    /// Puts an existing node behind a NAT or firewall. The node must not have communicated yet.
     ///
     /// # Panics
     /// If nodes are not settled in the order of their numbers, if there are too many, or if the world's links have no
@@ -107,28 +92,30 @@ impl World {
         self.adopt(number as u32);
     }
 
-    /// Another thing is in front of a node from now on. `told`: it notices, as of a new network; otherwise it has to
-    /// find out.
+    /// Changes a node's NAT or firewall. With `told`, the node is notified of a network change; otherwise it has to
+    /// detect it.
     pub fn move_behind(&mut self, number: usize, front: Front, told: bool) {
         let home = &mut self.homes[number];
         home.front = front;
-        home.nat = Nat::new(front.kind, host(number as u32));
-        home.nat.forward(front.forwarded);
+        home.nat = nat(front, number as u32);
         if told {
-            home.addresses.clear();
-            self.tell_observations(number as u32, kad_net::nat::observation::Event::NetworkChanged);
-            self.tell_reachability(number as u32, reachability::Event::NetworkChanged);
-            self.tell_reservations(number as u32, kad_net::nat::reservations::Event::NetworkChanged);
+            let changes = home.network.changes + 1;
+            home.network = LocalNetwork {
+                changes,
+                ..local_network(front, number as u32)
+            };
+            let network = home.network.clone();
+            self.feed_agent(number as u32, Event::LocalNetwork(network));
         }
     }
 
-    /// What is in front of a node; open where nothing was said.
+    /// The NAT or firewall of a node; open by default.
     #[must_use]
     pub fn front(&self, number: usize) -> Front {
         self.homes.get(number).map_or(Front::OPEN, |home| home.front)
     }
 
-    /// What a node takes itself for.
+    /// The current mode of a node: server or client.
     #[must_use]
     pub fn role(&self, number: usize) -> Role {
         match self.nodes[number].read_only {
@@ -137,13 +124,13 @@ impl World {
         }
     }
 
-    /// What a node has been to others.
+    /// The history of a node as a server and relay.
     #[must_use]
     pub fn served(&self, number: usize) -> Served {
         self.homes.get(number).map(|home| home.served).unwrap_or_default()
     }
 
-    /// What a node counts as a relay.
+    /// The relay statistics of a node.
     #[must_use]
     pub fn relayed(&self, number: usize) -> RelayStats {
         self.homes
@@ -152,33 +139,33 @@ impl World {
             .unwrap_or_default()
     }
 
-    /// Relays at which a node has a place, the nearest first.
+    /// Relays at which a node has a reservation, the nearest first.
     #[must_use]
     pub fn relays_of(&self, number: usize) -> Vec<usize> {
         let held = self
             .homes
             .get(number)
             .into_iter()
-            .flat_map(|home| home.reservations.held());
-        held.filter_map(|id| self.numbers.get(&id).map(|&relay| relay as usize))
+            .flat_map(|home| home.agent.relays());
+        held.filter_map(|(id, ..)| self.numbers.get(&id).map(|&relay| relay as usize))
             .collect()
     }
 
-    /// What a node knows of its NAT.
+    /// The NAT class that a node has detected.
     #[must_use]
     pub fn class_of(&self, number: usize) -> NatClass {
         self.homes
             .get(number)
-            .map_or(NatClass::Unknown, |home| home.observations.class(SOCKET))
+            .map_or(NatClass::Unknown, |home| home.agent.nat_class(Family::V4))
     }
 
-    /// Nodes that were told to connect, and what came of it so far.
+    /// All connection attempts, with their outcomes so far.
     #[must_use]
     pub fn meetings(&self) -> &[Meeting] {
         &self.meetings
     }
 
-    /// A node begins a new life: what it knew of its NAT is gone, what is in front of it is not.
+    /// Resets the NAT agent of a restarted node, which stays behind the same NAT.
     pub(super) fn rehome(&mut self, number: u32) {
         let Some(old) = self.homes.get(number as usize) else {
             return;
@@ -196,24 +183,19 @@ impl World {
     }
 
     fn make_home(&mut self, number: u32, front: Front, choice: RoleChoice) -> Home {
-        // Each place keeps a connection; half of them are left for everything else, as in the transport.
-        let mut config = RelayConfig::default();
-        let connections = self.links.connections.unwrap_or(usize::MAX);
-        config.reservations = config.reservations.min(connections / 2);
-        Home::new(number, front, choice, config, self.now, &mut self.dice)
+        Home::new(number, front, choice, &self.links, self.now, &mut self.dice)
     }
 
-    /// The role with which the machines begin becomes that of the node.
+    /// The role with which the agent begins becomes that of the node.
     fn adopt(&mut self, number: u32) {
-        let role = self.homes[number as usize].reachability.role();
+        let home = &self.homes[number as usize];
+        let (role, network) = (home.agent.role(), home.network.clone());
         self.take_role(number, role);
-        let needed = kad_net::nat::reservations::Event::Needed(role == Role::Client);
-        self.tell_reservations(number, needed);
-        self.tell_addresses(number);
-        self.tick_later(number, reach::TICK);
+        self.feed_agent(number, Event::LocalNetwork(network));
+        self.tick_later(number, agent::TICK);
     }
 
-    /// A node serves from now on, or only asks.
+    /// Switches a node to server or client mode.
     fn take_role(&mut self, number: u32, role: Role) {
         let contact = self.nodes[number as usize].contact();
         let read_only = role == Role::Client;
@@ -229,18 +211,14 @@ impl World {
         self.feed(number, Input::Role { read_only });
     }
 
-    /// Arms the one timer of the machines of a node.
+    /// Arms the one timer of a node for its agent, its relay, its requests and its hole punching.
     fn arm_home(&mut self, number: u32) {
         let home = &mut self.homes[number as usize];
-        let attempts = home.attempts.values().map(Attempt::poll_timeout);
-        let next = [
-            home.observations.poll_timeout(),
-            home.reachability.poll_timeout(),
-            home.dial_back.poll_timeout(),
-            home.reservations.poll_timeout(),
-            home.relay.poll_timeout(),
-        ];
-        let Some(at) = next.into_iter().chain(attempts).flatten().min() else {
+        let attempts = home.attempts.values().filter_map(Attempt::poll_timeout);
+        let requests = home.pending.values().map(|request| request.until);
+        let machines = [home.agent.poll_timeout(), home.relay.poll_timeout()];
+        let machines = machines.into_iter().flatten();
+        let Some(at) = machines.chain(attempts).chain(requests).min() else {
             return;
         };
         let at = at.max(self.now);
@@ -250,34 +228,19 @@ impl World {
         }
     }
 
-    /// The time of some machine of a node may have come.
+    /// The timer of a node has expired.
     pub(super) fn on_home(&mut self, number: u32) {
-        let now = self.now;
-        let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         let down = matches!(self.nodes[number as usize].mind, Mind::Down);
         let home = &mut self.homes[number as usize];
-        if home.timer != now {
+        if home.timer != self.now {
             return; // Another one was armed since.
         }
         home.timer = Instant::MAX;
         if down {
             return;
         }
-        if is_due(home.observations.poll_timeout()) {
-            self.tell_observations(number, kad_net::nat::observation::Event::Timeout);
-        }
-        if is_due(self.homes[number as usize].reachability.poll_timeout()) {
-            self.tell_reachability(number, reachability::Event::Timeout);
-        }
-        if is_due(self.homes[number as usize].dial_back.poll_timeout()) {
-            self.tell_dial_back(number, dial_back::Event::Timeout, None);
-        }
-        if is_due(self.homes[number as usize].reservations.poll_timeout()) {
-            self.tell_reservations(number, kad_net::nat::reservations::Event::Timeout);
-        }
-        if is_due(self.homes[number as usize].relay.poll_timeout()) {
-            self.tell_relay(number, kad_net::nat::relay::Event::Timeout);
-        }
+        self.feed_agent(number, Event::Timeout);
+        self.expire_requests(number);
         self.on_attempts(number);
         self.arm_home(number);
     }
@@ -288,7 +251,7 @@ impl Home {
         number: u32,
         front: Front,
         choice: RoleChoice,
-        relay: RelayConfig,
+        links: &Links,
         now: Instant,
         dice: &mut Dice,
     ) -> Self {
@@ -296,32 +259,33 @@ impl Home {
         for part in seed.chunks_exact_mut(8) {
             part.copy_from_slice(&dice.roll().to_be_bytes());
         }
-        let mut nat = Nat::new(front.kind, host(number));
-        nat.forward(front.forwarded);
-        let mut config = ReachabilityConfig::default();
-        config.role = choice;
-        let mut dial_back = DialBack::new(SCOPE, &seed);
-        let own = host(number).into();
-        dial_back.handle(now, dial_back::Event::OwnHost { ip: own }, &mut Vec::new());
+        let mut reachability = ReachabilityConfig::default();
+        reachability.role = choice;
+        let config = AgentConfig {
+            scope: SCOPE,
+            reachability,
+            alone: false,
+            quiet: false,
+            refresh: REFRESH,
+            idle_timeout: links.idle,
+        };
+        // Each reservation keeps a connection; half of them are for other uses, as in the transport.
+        let mut relay = RelayConfig::default();
+        let connections = links.connections.unwrap_or(usize::MAX);
+        relay.reservations = relay.reservations.min(connections / 2);
         Self {
-            nat,
+            nat: nat(front, number),
             front,
             choice,
-            observations: Observations::new(SCOPE),
-            reachability: Reachability::new(config, SCOPE, false, &seed),
-            dial_back,
-            reservations: Reservations::new(SCOPE, &seed),
+            agent: Agent::new(config, vec![SocketAddr::from(([0; 4], PORT))], &seed),
             relay: Relay::new(relay, &seed, now),
-            coordinator: Coordinator::new(),
             contacted: Contacted::default(),
+            network: local_network(front, number),
             dialled: BTreeSet::new(),
-            asked: BTreeMap::new(),
-            observers: BTreeSet::new(),
-            addresses: Vec::new(),
-            passed: BTreeMap::new(),
-            kept: BTreeMap::new(),
-            keeps: 0,
-            legs: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            // Avoids the request ids of earlier epochs.
+            next_request: now.as_micros(),
+            sessions: BTreeMap::new(),
             attempts: BTreeMap::new(),
             timer: Instant::MAX,
             served: Served {
@@ -329,5 +293,26 @@ impl Home {
                 ..Served::default()
             },
         }
+    }
+}
+
+fn nat(front: Front, number: u32) -> Nat {
+    let mut nat = Nat::new(front.kind, host(number));
+    nat.forward(front.forwarded);
+    nat
+}
+
+/// What the operating system and the router of a node report: a private address behind a NAT.
+fn local_network(front: Front, number: u32) -> LocalNetwork {
+    let public = host(number);
+    let is_translated = front.kind.mapping() != Mapping::None;
+    LocalNetwork {
+        mapped: Vec::from_iter(front.forwarded.then(|| SocketAddr::from((public, PORT)))),
+        lan: vec![if is_translated {
+            [192, 168, 1, 7].into()
+        } else {
+            public.into()
+        }],
+        changes: 1,
     }
 }

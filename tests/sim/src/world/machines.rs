@@ -1,6 +1,6 @@
-//! The driver of the nodes' machines: what the contract of `kad-core` asks of one, in virtual time.
+//! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::{Event, Input, Instant, Kademlia, Now, Outbox, Outcome, Output, StoreOp};
+use kad_core::{Command, Event, Input, Instant, Kademlia, Now, Outbox, Output, QueryId, StoreOp};
 
 use super::calls::CallId;
 use super::nodes::Mind;
@@ -22,13 +22,29 @@ impl World {
         }
     }
 
-    /// Feeds an input to a node that is up and carries out what comes of it.
+    /// Feeds an input to a running node and carries out its outputs.
     pub(super) fn feed(&mut self, number: u32, input: Input<Place>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);
         if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
             machine.handle(now, input, &mut outbox);
         }
+        self.carry_out_all(number, now, outbox);
+    }
+
+    /// Gives a command to a node that is up. `name` is the query's id in the world; the core's are unique in a node
+    /// only.
+    pub(super) fn start_query(&mut self, number: u32, name: QueryId, command: Command<Place>) {
+        let now = self.now();
+        let mut outbox = std::mem::take(&mut self.outbox);
+        if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
+            let query = machine.query(now, command, &mut outbox);
+            self.queries.insert((number, query), name);
+        }
+        self.carry_out_all(number, now, outbox);
+    }
+
+    fn carry_out_all(&mut self, number: u32, now: Now, mut outbox: Outbox<Place>) {
         while let Some(output) = outbox.pop() {
             self.carry_out(number, output, now, &mut outbox);
         }
@@ -51,7 +67,7 @@ impl World {
                     machine.handle(now, Input::Progress { id, sent: false }, outbox);
                 }
             }
-            // The answer may come nevertheless; the machine does not mind.
+            // The core tolerates a response to a cancelled request.
             Output::Cancel { .. } => {}
             Output::Response { reply_to, response } => {
                 let me = self.nodes[number as usize].place;
@@ -87,11 +103,14 @@ impl World {
                 outcome,
                 effort,
             } => {
+                let Some(query) = self.queries.remove(&(number, query)) else {
+                    unreachable!("the world starts all queries")
+                };
                 self.trace.fold(query.0);
-                self.trace.outcome(&outcome);
+                self.trace.outcome(outcome.as_ref());
                 if query.0 >= OWN_QUERY {
                     self.traffic.joining += u64::from(effort.requests);
-                    if matches!(outcome, Outcome::Failed(_)) {
+                    if outcome.is_err() {
                         self.rejoin(number);
                     }
                     return;

@@ -4,27 +4,27 @@ use super::*;
 use kad_core::{Fingerprint, Key, Slot};
 
 use crate::Lines;
-use crate::shelf::Shelf;
+use crate::store::TestStore;
 
-/// One node, in all its lives.
+/// The state of one node, across restarts.
 pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) place: Place,
-    /// Counts its lives, so that answers to one do not reach the next.
+    /// Distinguishes restarts, so that responses from an earlier epoch are dropped.
     pub(super) epoch: u32,
     /// Requests that reached it.
     pub(super) served: u32,
     pub(super) timer: Instant,
     pub(super) config: Arc<Config>,
-    /// Whether it only asks, and says so.
+    /// Whether it is in client mode.
     pub(super) read_only: bool,
     pub(super) mind: Mind,
-    shelf: Option<Box<Shelf>>,
-    /// Whom it knew when it went down.
+    shelf: Option<Box<TestStore>>,
+    /// The contacts saved when it went down.
     pub(super) remembered: Vec<Contact<Place>>,
 }
 
-/// What makes a node answer.
+/// The handler of a node's requests.
 pub(super) enum Mind {
     Down,
     Honest(Box<Kademlia<Place>>),
@@ -44,7 +44,7 @@ impl Node {
         }
     }
 
-    /// Asks its store, which exists once something was put into it.
+    /// Executes an operation on its store, which is created on the first write.
     pub(super) fn store(&mut self, op: StoreOp, rules: &Rules, unix: UnixTime) -> StoreReply {
         match (&mut self.shelf, op) {
             (None, StoreOp::Get { .. }) => StoreReply::Found {
@@ -60,7 +60,7 @@ impl Node {
         }
     }
 
-    /// Forgets its records.
+    /// Deletes its records.
     pub(super) fn burn(&mut self) {
         self.shelf = None;
     }
@@ -77,19 +77,19 @@ impl Node {
 }
 
 impl World {
-    /// One more node. It is up, knows nobody and does nothing until it is told to [`join`](Self::join).
+    /// Adds a running node without contacts. It is idle until [`join`](Self::join) is called.
     pub fn add(&mut self, id: NodeId, site: Site, config: &Arc<Config>) -> usize {
         let number = self.add_node(id, site, config, Mind::Down);
         self.start(number as u32);
         number
     }
 
-    /// One more node, which is down.
+    /// Adds a node that is down.
     pub fn add_down(&mut self, id: NodeId, site: Site, config: &Arc<Config>) -> usize {
         self.add_node(id, site, config, Mind::Down)
     }
 
-    /// Nodes of one adversary, which are let loose at once. They know each other; others have to hear of them.
+    /// Adds the nodes of an adversary and starts it. They are in no honest node's routing table yet.
     pub fn add_adversary(&mut self, members: &[(NodeId, Site)], adversary: Box<dyn Adversary>) -> Vec<usize> {
         let group = self.adversaries.len() as u32;
         self.adversaries.push(adversary);
@@ -106,7 +106,7 @@ impl World {
         numbers
     }
 
-    /// Turns honest nodes, with the places that they have in others' tables, over to an adversary.
+    /// Hands honest nodes over to an adversary. They remain in their peers' routing tables.
     pub fn corrupt(&mut self, numbers: &[usize], adversary: Box<dyn Adversary>) {
         let group = self.adversaries.len() as u32;
         self.adversaries.push(adversary);
@@ -121,7 +121,7 @@ impl World {
         self.queue.push(self.now, Arrival::Act { group });
     }
 
-    /// Takes nodes of adversaries out of the network without a word. They stay down.
+    /// Stops adversarial nodes permanently, without notifying their peers.
     pub fn retire(&mut self, numbers: &[usize]) {
         for &number in numbers {
             let node = &mut self.nodes[number];
@@ -161,7 +161,7 @@ impl World {
         number
     }
 
-    /// Starts the machine of a node that is down.
+    /// Starts the core of a node that is down.
     pub(super) fn start(&mut self, number: u32) {
         let (seed, now) = (self.dice.roll(), self.now());
         let node = &mut self.nodes[number as usize];
@@ -182,7 +182,7 @@ impl World {
         self.arm(number);
     }
 
-    /// Nodes that there ever were, whether they are up or not.
+    /// The number of nodes, running or not.
     #[must_use]
     pub fn len(&self) -> usize {
         self.nodes.len()
@@ -194,19 +194,19 @@ impl World {
         self.nodes.is_empty()
     }
 
-    /// The id and the place of a node.
+    /// The id and the address of a node.
     #[must_use]
     pub fn contact(&self, number: usize) -> Contact<Place> {
         self.nodes[number].contact()
     }
 
-    /// The machine of a node that is up and honest.
+    /// The core of a node that is up and honest.
     #[must_use]
     pub fn machine(&self, number: usize) -> Option<&Kademlia<Place>> {
         self.nodes[number].machine()
     }
 
-    /// A node loses its disk.
+    /// Deletes all records of a node.
     pub fn burn(&mut self, number: usize) {
         self.nodes[number].burn();
     }
@@ -229,13 +229,13 @@ impl World {
         self.nodes[number].served
     }
 
-    /// Honest nodes that are up and serve others: what lookups should find.
+    /// The running honest servers: the ground truth for lookups.
     #[must_use]
     pub const fn serving(&self) -> &Census {
         &self.serving
     }
 
-    /// The `n` nearest to a point of those that serve, without the node that asks: what its lookup should find.
+    /// The `n` servers nearest to `target`, excluding `node`: the correct result of its lookup.
     #[must_use]
     pub fn closest_to_others(&self, node: usize, target: Key, n: usize) -> Vec<Contact<Place>> {
         let me = self.contact(node).id;
@@ -251,7 +251,7 @@ impl World {
         &self.colluders
     }
 
-    /// A random node that is up, honest and serves.
+    /// A random running honest server.
     ///
     /// # Panics
     /// If there is none.

@@ -1,4 +1,4 @@
-//! What lies between the nodes: requests and answers on their way, connections, partitions.
+//! Message delivery between nodes, with connections and partitions.
 
 use kad_core::{Contact, Duration, Failure, Input, ReplyId, Request, RequestId, Response};
 
@@ -36,7 +36,7 @@ impl World {
         }
         let node = &mut self.nodes[number];
         match &node.mind {
-            // Nobody is there: silence, until the asker's own deadline.
+            // The node is down, so the request times out.
             Mind::Down => drop(self.calls.close(call)),
             Mind::Honest(_) | Mind::Adversary(_) if node.id != to.id => {
                 self.fail(call, to.address, Failure::WrongIdentity);
@@ -49,6 +49,7 @@ impl World {
                     number as u32,
                     Input::Request {
                         from,
+                        authenticated: true,
                         read_only,
                         reply_to,
                         request,
@@ -77,7 +78,7 @@ impl World {
             return;
         }
         if self.nodes[call.by as usize].epoch != call.epoch {
-            return; // Whoever asked has gone.
+            return; // The requester has stopped.
         }
         self.meet(call.by, call.to);
         let rtt = call.timed.then(|| self.now.since(call.sent));
@@ -115,7 +116,14 @@ impl World {
             return;
         };
         let transit = self.links.transit(one_way, &mut self.wires);
-        let timed = matches!(request, Request::Ping | Request::FindNode { card: false, .. });
+        let timed = matches!(
+            request,
+            Request::Ping
+                | Request::FindNode {
+                    peer_record: false,
+                    ..
+                }
+        );
         let call = self.calls.open(Call {
             by: number,
             to: peer,
@@ -183,7 +191,7 @@ impl World {
         side(one) != side(other)
     }
 
-    /// Two nodes have talked, so there is a connection between them.
+    /// Records a connection between two nodes that have exchanged a message.
     pub(super) fn meet(&mut self, one: u32, other: u32) {
         let Some(room) = self.links.connections else {
             return;

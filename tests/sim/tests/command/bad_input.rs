@@ -1,4 +1,4 @@
-//! Mistakes cost nothing and are told in one sentence that says what to do.
+//! Invalid input is rejected before the run, with one sentence that says what to do.
 
 use std::fs;
 use std::path::Path;
@@ -91,7 +91,7 @@ fn an_unwritable_plot_is_refused_before_the_run_and_leaves_nothing_behind() {
     let folder = tempfile::tempdir().expect("a folder for files");
     fs::create_dir(folder.path().join("folder")).expect("it can be made");
     for plot in ["no/such/folder/plot.svg", "folder", "/dev/null", "/proc/plot.svg"] {
-        // A million nodes: it would take minutes if it were not refused at once.
+        // This run would take minutes if it were not rejected at once.
         let run = ["run", EXPERIMENT, "--nodes", "200000", "--plot", plot];
         refused(folder.path(), &run, &[plot, "cannot be written", "--plot"]);
     }

@@ -1,4 +1,4 @@
-//! The command, as people and programs call it.
+//! End-to-end tests of the `kad-sim` command.
 
 mod bad_input;
 mod met_targets;

@@ -1,4 +1,4 @@
-//! A target that was met once must not be lost unnoticed.
+//! Tests of the regression check for met targets.
 
 use std::fs;
 

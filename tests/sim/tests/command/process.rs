@@ -30,7 +30,7 @@ pub(crate) fn checkout(path: &str) -> PathBuf {
 pub(crate) const EXPERIMENT: &str = "hop-law";
 pub(crate) const NODES: &str = "200";
 
-/// What the command said.
+/// The output of the command.
 #[derive(Debug)]
 pub(crate) struct Outcome(Output);
 
@@ -54,7 +54,7 @@ impl Outcome {
         serde_json::from_str(last).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The same, of a command that did what it was told and said nothing else.
+    /// Asserts that the command succeeded without error output.
     #[track_caller]
     pub(crate) fn done(self) -> Self {
         assert_eq!((self.code(), self.err()), (0, String::new()), "{}", self.out());

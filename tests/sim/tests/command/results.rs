@@ -1,4 +1,4 @@
-//! Kept results, and the document that shows them.
+//! Saved results, and the document that shows them.
 
 use std::fs;
 

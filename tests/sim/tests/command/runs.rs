@@ -1,4 +1,4 @@
-//! Experiments and scenarios, and what is printed of them.
+//! Tests of the output of experiments and scenarios.
 
 use std::fs;
 

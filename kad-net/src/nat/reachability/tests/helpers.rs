@@ -171,7 +171,7 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.machine.reachable().count(), 0);
     // Three targets are enough; a helper in another subnet is missing.
     assert_eq!(node.checks, 3);
-    assert_eq!(node.machine.prospect(at(120)), Prospect::TooFew);
+    assert_eq!(node.machine.probe_progress(at(120)), ProbeProgress::TooFew);
     let ip = [20, 9, 0, 1].into();
     node.feed(Event::HelperKnown { helper: id(9), ip });
     node.run(at(121), OPEN);
@@ -285,21 +285,21 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
 fn the_prospect_tells_a_joining_node_what_to_expect() {
     let mut node = Node::new(0);
     assert_eq!(
-        node.machine.prospect(at(0)),
-        Prospect::Asked,
+        node.machine.probe_progress(at(0)),
+        ProbeProgress::Asked,
         "the first check is due"
     );
     node.run(at(0), OPEN);
-    assert_eq!(node.machine.prospect(at(0)), Prospect::Unclear);
+    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Unclear);
     let ip = [20, 1, 0, 1].into();
     node.feed(Event::HelperKnown { helper: id(1), ip });
     let checked = node.feed(Event::Timeout);
     assert!(matches!(checked[..], [Action::Check { .. }]));
-    assert_eq!(node.machine.prospect(at(0)), Prospect::Asked);
+    assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Asked);
 
     let mut behind = Node::new(4);
     behind.run(at(5), SHUT);
-    assert_eq!(behind.machine.prospect(at(5)), Prospect::Silent);
+    assert_eq!(behind.machine.probe_progress(at(5)), ProbeProgress::Silent);
     let mut reached = Node::new(4);
     while reached.checks == 0 {
         let due = reached.machine.poll_timeout().unwrap();
@@ -307,7 +307,7 @@ fn the_prospect_tells_a_joining_node_what_to_expect() {
     }
     let now = reached.now;
     assert_eq!(reached.machine.reachable().count(), 0);
-    assert_eq!(reached.machine.prospect(now), Prospect::Heard);
+    assert_eq!(reached.machine.probe_progress(now), ProbeProgress::Heard);
     reached.run(at(2), OPEN);
-    assert_eq!(reached.machine.prospect(at(2)), Prospect::Heard);
+    assert_eq!(reached.machine.probe_progress(at(2)), ProbeProgress::Heard);
 }

@@ -10,7 +10,7 @@ enum Step {
     Gone(u64),
     Release(u64),
     Move(u64, u64),
-    /// From one of the two legs, or from where nobody is.
+    /// From one of the two ends, or from an unknown address.
     Forward {
         session: usize,
         side: usize,
@@ -46,7 +46,7 @@ struct Known {
     open: bool,
 }
 
-/// The connection of a peer comes from another place.
+/// The connection of a peer comes from another address.
 fn moved(known: &mut [Known], peer: u64, to: u64) {
     for session in known {
         for (end, own) in session.peers.iter().zip(&mut session.legs) {
@@ -58,9 +58,9 @@ fn moved(known: &mut [Known], peer: u64, to: u64) {
 }
 
 proptest! {
-    /// The oracle knows who opened what, and every datagram that went through.
+    /// The oracle knows which peer opened each session, and every datagram that went through.
     #[test]
-    fn forwarding_is_one_to_one_between_known_legs_and_within_every_budget(
+    fn forwarding_is_one_to_one_between_known_ends_and_within_every_budget(
         steps in prop::collection::vec((0u64..600, step()), 1..200),
     ) {
         let config = RelayConfig {

@@ -1,4 +1,4 @@
-//! Two ends in one process, whose inputs and outputs do what a test wants.
+//! Both ends in one process, with simulated inputs and outputs.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// Far more than anything here takes in virtual time.
+/// Longer than all timeouts.
 const LONG: Duration = Duration::from_secs(3600);
 
-/// An output that remembers what it took, and takes no more than it has room for.
+/// An output with limited space.
 #[derive(Clone)]
 struct Disk {
     taken: Arc<Mutex<Vec<u8>>>,
@@ -52,7 +52,7 @@ impl AsyncWrite for Disk {
     }
 }
 
-/// The streams of the one who connects, and of the one who listens.
+/// The streams of the connecting and of the listening end.
 fn streams() -> [Streams<DuplexStream>; 2] {
     let ((bytes, theirs), (outcomes, their_outcomes)) = (duplex(1000), duplex(1000));
     let ours = Streams { bytes, outcomes };
@@ -71,40 +71,40 @@ fn ends<I>(input: I, output: &Disk, is_terminal: bool) -> Ends<I, Disk> {
     }
 }
 
-fn said(outcome: Result<(), Failure>) -> String {
+fn error(outcome: Result<(), Failure>) -> String {
     outcome.unwrap_err().sentence().to_owned()
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_ends_succeed_when_both_outputs_have_taken_everything() {
+async fn both_ends_succeed_once_both_outputs_have_all_data() {
     let [ours, theirs] = streams();
     let (near, far) = (Disk::with_room(100_000), Disk::with_room(100_000));
     let (question, answer) = (vec![1; 90_000], vec![2; 70_000]);
-    let journal = Journal::silent();
+    let path_log = PathLog::silent();
     let (ours, theirs) = tokio::join!(
-        exchange(ours, ends(&question[..], &near, false), true, &journal),
-        exchange(theirs, ends(&answer[..], &far, false), false, &journal),
+        exchange(ours, ends(&question[..], &near, false), true, &path_log),
+        exchange(theirs, ends(&answer[..], &far, false), false, &path_log),
     );
     assert!(ours.is_ok() && theirs.is_ok());
     assert!(near.taken() == answer && far.taken() == question);
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_input_that_is_a_terminal_ends_with_the_other_one_and_any_other_is_waited_for() {
+async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
     for (is_dialled, is_terminal) in [(true, true), (true, false), (false, true), (false, false)] {
         let [one, other] = streams();
         let (near, far) = (Disk::with_room(100), Disk::with_room(100));
         let (mut says, silent) = duplex(100);
         let sleeping = tokio::spawn(async move {
             tokio::time::sleep(LONG).await;
-            // Nobody reads it any more where it was a terminal.
+            // This fails if the input was a terminal.
             let _ = says.write_all(b"late").await;
         });
         let began = Instant::now();
-        let journal = Journal::silent();
+        let path_log = PathLog::silent();
         let (one, other) = tokio::join!(
-            exchange(one, ends(&b"photos"[..], &near, false), is_dialled, &journal),
-            exchange(other, ends(silent, &far, is_terminal), !is_dialled, &journal),
+            exchange(one, ends(&b"photos"[..], &near, false), is_dialled, &path_log),
+            exchange(other, ends(silent, &far, is_terminal), !is_dialled, &path_log),
         );
         assert!(one.is_ok() && other.is_ok());
         assert_eq!(far.taken(), b"photos");
@@ -115,43 +115,46 @@ async fn an_input_that_is_a_terminal_ends_with_the_other_one_and_any_other_is_wa
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_output_that_takes_no_more_fails_both_ends_and_both_say_why() {
+async fn a_full_output_fails_both_ends_with_the_reason() {
     for is_dialled in [true, false] {
         for full in [0, 50_000, 89_999] {
             let [one, other] = streams();
             let (near, far) = (Disk::with_room(0), Disk::with_room(full));
-            let journal = Journal::silent();
+            let path_log = PathLog::silent();
             let (one, other) = tokio::join!(
-                exchange(one, ends(&[7; 90_000][..], &near, false), is_dialled, &journal),
-                exchange(other, ends(&b""[..], &far, false), !is_dialled, &journal),
+                exchange(one, ends(&[7; 90_000][..], &near, false), is_dialled, &path_log),
+                exchange(other, ends(&b""[..], &far, false), !is_dialled, &path_log),
             );
-            let (one, other) = (said(one), said(other));
-            assert!(one.starts_with("the output there takes no more: "), "{one}");
-            assert!(other.starts_with("standard output takes no more: "), "{other}");
+            let (one, other) = (error(one), error(other));
+            assert!(one.starts_with("the peer cannot write its output: "), "{one}");
+            assert!(
+                other.starts_with("standard output cannot be written: "),
+                "{other}"
+            );
             assert_eq!(far.taken().len(), full);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_end_whose_peer_breaks_off_fails_although_all_bytes_may_have_come() {
+async fn a_missing_acknowledgement_is_an_error_even_if_all_data_has_arrived() {
     for is_dialled in [true, false] {
         let [one, other] = streams();
         let output = Disk::with_room(100);
-        let journal = Journal::silent();
+        let path_log = PathLog::silent();
         let vanishing = async {
             let Streams { mut bytes, outcomes } = other;
             bytes.write_all(b"everything").await.unwrap();
             bytes.shutdown().await.unwrap();
             bytes.read_to_end(&mut Vec::new()).await.unwrap();
-            // It never says that it has taken what came.
+            // The acknowledgement is missing.
             drop(outcomes);
         };
         let (one, ()) = tokio::join!(
-            exchange(one, ends(&b"question"[..], &output, false), is_dialled, &journal),
+            exchange(one, ends(&b"question"[..], &output, false), is_dialled, &path_log),
             vanishing,
         );
-        let one = said(one);
+        let one = error(one);
         assert!(one.contains("before the peer had confirmed"), "{one}");
         assert_eq!(output.taken(), b"everything");
     }

@@ -1,4 +1,4 @@
-//! The files that a run writes. Whether they can be written is tried before it begins.
+//! The output files of a run, checked for writability before it starts.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -12,7 +12,7 @@ use crate::cli::reply::Failure;
 use crate::cli::table::grouped;
 use crate::cli::{checkout, plot, replace};
 
-/// Where what goes, and the targets that were met so far.
+/// The output paths, and the targets met so far.
 pub(super) struct Outputs {
     plot: Option<PathBuf>,
     kept: Option<PathBuf>,
@@ -21,11 +21,10 @@ pub(super) struct Outputs {
 }
 
 impl Outputs {
-    /// Finds out where files go, and tries whether they can be written; nothing is left behind, but for the folder of
-    /// the results if there was none.
+    /// Resolves the output paths and checks that they are writable. Creates only the results folder, if it is missing.
     ///
     /// # Errors
-    /// What is wrong with the first that cannot, or with the file of met targets.
+    /// If a path is not writable or the file of met targets is invalid.
     pub(super) fn prepare(args: &Args, wanted: &Wanted, nodes: usize) -> Result<Self, Failure> {
         if let Wanted::Scenario(_) = wanted
             && (args.save || args.record)

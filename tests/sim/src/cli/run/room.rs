@@ -1,11 +1,10 @@
-//! How many runs at a time this machine has memory for.
+//! Limits parallel runs to the available memory.
 
 use crate::cli::machine;
 use crate::cli::reply::Failure;
 use crate::cli::table::memory;
 
-/// How many runs at a time, each of which takes so many bytes at its peak: what was asked for, or as many as there are
-/// cores and memory for.
+/// The number of parallel runs, given the peak memory of one: as requested, or as many as cores and memory allow.
 ///
 /// # Errors
 /// If there is not memory enough for what was asked for, or for a single run.
@@ -18,7 +17,7 @@ pub(super) fn threads(
     let most = asked
         .map_or_else(machine::cores, |threads| threads as usize)
         .min(seeds);
-    // A system that does not say what it has is taken at its word.
+    // If the available memory is unknown, it sets no limit.
     let Some(available) = available else {
         return Ok(most);
     };
@@ -61,7 +60,7 @@ mod tests {
             refused.contains("12.0 GiB") && refused.contains("--threads 2"),
             "{refused}"
         );
-        // Who does not say how many gets as many as there is room for.
+        // The default is as many threads as fit into memory.
         assert_eq!(threads(3 * GIB, 8, None, Some(4 * GIB)), Ok(1));
         assert_eq!(
             threads(3 * GIB, 8, Some(3), None),

@@ -1,4 +1,4 @@
-//! What is run: an experiment by its name, or a scenario from its file.
+//! Selects the subject of a run: an experiment by name, or a scenario file.
 
 use std::path::Path;
 
@@ -42,7 +42,7 @@ impl Wanted {
         }
     }
 
-    /// How many nodes: those that are asked for, if there can be so many.
+    /// The number of nodes to run with, checked against the subject's limits.
     pub(super) fn nodes(&self, asked: Option<u64>, small: bool) -> Result<usize, Failure> {
         let (full, few, fewest, most) = match self {
             Self::Experiment(experiment) => (experiment.nodes, experiment.small, MIN_NODES, MAX_NODES),

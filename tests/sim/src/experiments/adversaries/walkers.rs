@@ -1,9 +1,9 @@
-//! The model of the paper: greedy walkers that share no node.
+//! The lookup model of S/Kademlia: greedy routing on disjoint paths.
 //!
-//! A walker steps to the contact nearest to the target that no walker has been at, and steps on from there. One that
-//! steps on an adversary is lost. All have the same start and take turns, one step each; the lookup succeeds when one
-//! of them is at a node that knows the target, which is honest. Whether walkers take turns or go one after another, and
-//! whether they may step away from the target, changes no figure by more than a few tenths of a percent.
+//! Each path advances to the unvisited contact nearest to the target, and fails if that is an adversary. All paths
+//! start at the same node and take turns, one hop each. The lookup succeeds when a path reaches a node that knows the
+//! target, which is honest. Running the paths in sequence, or allowing hops away from the target, changes results by at
+//! most a few tenths of a percent.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +11,12 @@ use kad_core::Key;
 
 use crate::Dice;
 
-/// Whom a node knows, nearest to a point first, by number; at most so many.
+/// Routing tables that return a node's contacts nearest to a key, as node numbers, nearest first.
 pub(super) trait Tables {
     fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize>;
 }
 
-/// Whether so many walkers from `start` come to `goal`, which is where `target` points to.
+/// Whether one of the disjoint paths from `start` reaches `goal`, the node at `target`.
 pub(super) fn arrive(
     tables: &mut impl Tables,
     lost: impl Fn(usize) -> bool,
@@ -30,7 +30,7 @@ pub(super) fn arrive(
     while !at.is_empty() {
         let mut moved = Vec::with_capacity(at.len());
         for from in at {
-            // One of more than have been at must be new, if there are as many.
+            // Fetching one more contact than were visited yields an unvisited one, if any exists.
             let known = tables.nearest(from, target, trodden.len() + 1);
             if known.first() == Some(&goal) {
                 return true;
@@ -47,8 +47,8 @@ pub(super) fn arrive(
     false
 }
 
-/// Tables without fault: each bucket holds as many random nodes as it takes. What the published figures were computed
-/// with; here only to tell a fault of the model from one of the tables.
+/// Ideal tables, as used for the published figures: each bucket is filled with random nodes. They distinguish faults of
+/// the model from faults of the tables.
 pub(super) struct Perfect<'k> {
     keys: &'k [Key],
     tables: Vec<Vec<u32>>,
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     /// With perfect tables the model gives what the published plots were computed to show, within a point and the error
-    /// of 2,000 walks.
+    /// of 2,000 lookups.
     #[test]
     fn walkers_on_perfect_tables_arrive_as_often_as_published() {
         let mut dice = Dice::new(1);

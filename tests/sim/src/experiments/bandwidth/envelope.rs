@@ -1,14 +1,14 @@
-//! What the settings of experiment 5 gave, side by side: the lower envelope, rows and charts.
+//! The results of experiment 5: the lower envelope, rows and charts.
 
 use super::{BUDGET, Point};
 use crate::report::{Chart, Curve, Report, Row, Target, short};
 
-/// Bytes for each node and second at which latencies are compared.
+/// Bytes per node and second at which latencies are compared.
 const CHEAP: f64 = 10.0;
-/// Bytes for each node and second at which failures are compared.
+/// Bytes per node and second at which failures are compared.
 const DEAR: f64 = 40.0;
 
-/// The setting that is best by a figure among those that cost at most so much.
+/// The best setting by `figure` among those that cost at most `most`.
 fn best(points: &[Point], most: f64, figure: fn(&Point) -> f64) -> Option<&Point> {
     points
         .iter()
@@ -29,7 +29,7 @@ fn envelope(points: &[Point], figure: fn(&Point) -> f64) -> Vec<(f64, f64)> {
     all
 }
 
-/// The setting with which a network is fastest that has ten bytes for each node and second.
+/// The fastest setting within 10 bytes per node and second.
 pub(super) fn cheap(points: &[Point]) -> Option<&Point> {
     best(points, CHEAP, |point| point.median)
 }
@@ -85,8 +85,8 @@ pub(super) fn parts(report: &mut Report, whose: &str, point: &Point) {
 pub(super) fn notes(report: &mut Report, points: &[Point]) {
     for point in points {
         report.notes.push(format!(
-            "{}: {} B/s ({} as QUIC); the nearest answers after {} ms (p90 {}) and is known to be it after {}; {} % of {} \
-             lookups failed; {} requests each",
+            "{}: {} B/s ({} as QUIC); the closest node answers after {} ms (p90 {}) and is confirmed as such after \
+             {}; {} % of {} lookups failed; {} requests each",
             point.setting,
             short(point.bytes),
             short(point.quic),

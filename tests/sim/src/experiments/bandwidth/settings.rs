@@ -9,7 +9,7 @@ use kad_core::{Config, Duration};
 pub(super) struct Setting {
     /// Results of a lookup, which is what an answer has and a quarter more.
     pub(super) k: usize,
-    /// Questions in flight.
+    /// Requests in flight.
     pub(super) alpha: usize,
     /// Contacts of a bucket, and of the neighbourhood.
     pub(super) bucket: usize,
@@ -19,7 +19,7 @@ pub(super) struct Setting {
     pub(super) refresh: u64,
 }
 
-/// From the cheapest to the dearest; the last is what nodes do that are told nothing else.
+/// Ordered by increasing cost; the last is the default configuration.
 pub(super) const SETTINGS: &[Setting] = &[
     Setting::new(3, 1, 8),
     Setting::new(4, 2, 8),

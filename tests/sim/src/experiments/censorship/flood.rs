@@ -1,5 +1,4 @@
-//! A table flood: many ids from few subnets knock at one node, to be all that it knows (Marcus, Heilman and Goldberg
-//! 2018).
+//! A table flood: many ids from few subnets contact one node to eclipse it (Marcus, Heilman and Goldberg 2018).
 
 use std::sync::Arc;
 
@@ -15,10 +14,9 @@ use crate::{Dice, Growth, Links, Place, Site};
 const CROWD: usize = 272;
 /// Subnets (/24) that they are in, four of them to a /16.
 const SITES: u8 = 8;
-/// Knocks at the victim in a second: each id knocks every half a minute.
+/// Requests to the victim per second: one per id every 30 s.
 const RATE: usize = 9;
-/// How long the flood lasts before the table is read. What has not come in by then does not come in: the tables stand
-/// still long before.
+/// The duration of the flood before the table is read. Tables are stable long before it ends.
 const SPAN: Duration = Duration::from_secs(3600);
 
 /// Floods four victims, each in a network of its own.

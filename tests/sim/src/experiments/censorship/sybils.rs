@@ -1,16 +1,16 @@
-//! Sybils that were ground next to a key, to be all that those find who look for it.
+//! Sybil nodes with ids generated next to a key, to eclipse it.
 
 use kad_core::{Contact, Distance, Duration, Key, MAX_CLOSER, NodeId, Request, Response};
 
 use crate::adversary::{Act, Adversary, Lying, View};
 use crate::{Dice, Place};
 
-/// What sybils do when they are asked for anything but a PING.
+/// What Sybils do when they are asked for anything but a PING.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Behaviour {
     /// Nothing.
     Silent,
-    /// They take every record and keep none, hold nothing, and know nobody but each other.
+    /// They acknowledge every record, store none, and return only each other as contacts.
     Lying,
 }
 
@@ -23,19 +23,19 @@ impl Behaviour {
     }
 }
 
-/// The nodes around one key. They answer PINGs, or no table would take them, and call on the honest nodes nearest to
-/// the key until these know them.
+/// The Sybil cluster around one key. Its nodes answer PINGs, which routing tables require, and contact the honest nodes
+/// nearest to the key to enter their tables.
 #[derive(Debug)]
 pub(super) struct Sybils {
     pub(super) behaviour: Behaviour,
     pub(super) crowd: Vec<Contact<Place>>,
-    /// Whom to call on.
+    /// The honest nodes to contact.
     pub(super) neighbours: Vec<Contact<Place>>,
-    /// How often still.
+    /// Remaining rounds.
     pub(super) calls: usize,
 }
 
-/// Between two rounds of calls.
+/// The interval between rounds.
 pub(super) const PAUSE: Duration = Duration::from_secs(2);
 
 impl Adversary for Sybils {
@@ -58,7 +58,7 @@ impl Adversary for Sybils {
 
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         self.calls = self.calls.checked_sub(1)?;
-        // In another order each time: who probes only so many at once takes others the next time.
+        // Nodes limit concurrent probes, so a new order gets other Sybils probed.
         view.dice.shuffle(&mut self.crowd);
         for &to in &self.neighbours {
             for &from in &self.crowd {

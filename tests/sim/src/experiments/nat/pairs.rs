@@ -1,4 +1,4 @@
-//! Pairs of nodes that connect.
+//! Measures connection attempts between pairs of nodes.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use crate::report::{Report, Row, Samples, Target};
 
 /// Pairs that connect; fewer in networks of fewer nodes.
 const PAIRS: usize = 5_000;
-/// Over so long they begin.
+/// The period over which attempts start.
 const OVER: Duration = Duration::from_secs(600);
-/// So much longer the last ones are given.
+/// Extra time for the last attempts to finish.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 pub(super) fn connect(world: &mut World, report: &mut Report) {
@@ -103,14 +103,14 @@ fn tell(world: &World, report: &mut Report) {
     }
     for ((one, other), cell) in cells {
         let what = format!("{} with {}: direct", name(one), name(other));
-        // Of a handful a share says nothing, and not every network has them.
+        // Too few pairs give no meaningful share, and not every network has enough.
         if cell.all >= 20 && world.len() >= super::EXPERIMENT.nodes {
             report.push(row(&what, "%", cell.share(cell.direct)));
         }
     }
 }
 
-/// Those that strangers reach count as open.
+/// Publicly reachable nodes count as open.
 const fn as_seen(front: Front) -> Kind {
     if front.admits_strangers() {
         Kind::Open

@@ -1,10 +1,10 @@
-//! What relays bear, and how evenly.
+//! The load on relays and its distribution.
 
 use crate::World;
 use crate::nat::Role;
 use crate::report::{Report, Row, Samples, Target};
 
-/// Places that a server gives at most: half of its connections.
+/// Maximum reservations per server: half of its connections.
 const PLACES: f64 = (super::CONNECTIONS / 2) as f64;
 
 pub(super) fn tell(report: &mut Report, world: &World) {
@@ -64,7 +64,7 @@ pub(super) fn tell(report: &mut Report, world: &World) {
     report.push(row("datagrams that were dropped", "%", share));
 }
 
-/// What the busiest hundredth bears of a load, in percent; at least one bears it.
+/// The percentage of the load on the busiest 1 % of relays, at least one.
 fn at_the_top(loads: &[f64]) -> f64 {
     let mut sorted = loads.to_vec();
     sorted.sort_unstable_by(|a, b| b.total_cmp(a));
@@ -72,7 +72,7 @@ fn at_the_top(loads: &[f64]) -> f64 {
     100.0 * top.sum::<f64>() / sorted.iter().sum::<f64>()
 }
 
-/// How uneven a load is: 0 where all bear the same, towards 1 where one bears all.
+/// The Gini coefficient: 0 for equal loads, towards 1 if one relay has all the load.
 fn gini(loads: &[f64]) -> f64 {
     let mut sorted = loads.to_vec();
     sorted.sort_unstable_by(f64::total_cmp);

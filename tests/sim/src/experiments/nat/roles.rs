@@ -1,4 +1,4 @@
-//! Whether nodes find out what they are.
+//! Measures whether nodes choose server or client mode correctly.
 
 use kad_core::Instant;
 use kad_net::nat::model::Kind;
@@ -9,7 +9,7 @@ use crate::World;
 use crate::nat::{Front, Role};
 use crate::report::{Report, Row, Samples, Target};
 
-/// The share of servers that lose what made them reachable.
+/// The share of servers that become unreachable.
 const LOST: f64 = 0.05;
 
 /// As the laboratory calls it.
@@ -65,7 +65,7 @@ pub(super) fn tell(report: &mut Report, world: &World) {
     report.push(row("nodes that know the class of their NAT", "%", classed.mean()));
 }
 
-/// For each node that strangers reach, whether it serves: 100 or 0.
+/// For each publicly reachable node, whether it is a server: 100 or 0.
 pub(super) fn serving(world: &World) -> Samples {
     let mut serve = Samples::default();
     for node in (0..world.len()).filter(|&node| world.front(node).admits_strangers()) {
@@ -78,13 +78,13 @@ pub(super) fn serving(world: &World) -> Samples {
     serve
 }
 
-/// Servers that are reached no more.
+/// Servers that have become unreachable.
 pub(super) struct Lost {
     nodes: Vec<(usize, bool)>,
     at: Instant,
 }
 
-/// Some servers get a router that lets nobody in; half of them notice a new network.
+/// Moves some servers behind a router that blocks inbound connections; half are notified of the network change.
 pub(super) fn lose(world: &mut World) -> Lost {
     let fixed = super::operated(world.len());
     let mut servers: Vec<_> = (fixed..world.len())

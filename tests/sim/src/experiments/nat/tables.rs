@@ -1,4 +1,4 @@
-//! Contacts in tables that nobody reaches.
+//! Unreachable contacts in routing tables.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +9,24 @@ use super::at_scale;
 use crate::World;
 use crate::report::{Report, Row, Samples, Target};
 
-/// Between two looks at all tables.
+/// The interval between scans.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// All tables, looked through from time to time.
+/// Periodic scans of all routing tables.
 #[derive(Default)]
 pub(super) struct Watch {
-    /// Whose table has whom, since when: contacts that strangers do not reach, whatever those take themselves for.
+    /// When each unreachable contact was first seen, by table owner and contact, regardless of the contact's mode.
     bad: BTreeMap<(u32, u32), Instant>,
     /// How long those stayed that are gone, in minutes.
     stayed: Samples,
     /// The longest that one stayed after its owner had last heard of it.
     silent: Duration,
-    /// Contacts of the last look.
+    /// Contacts in the last scan.
     contacts: usize,
 }
 
 impl Watch {
-    /// Runs the world, and looks once a minute.
+    /// Runs the world, with one scan per minute.
     pub(super) fn run(&mut self, world: &mut World, span: Duration) {
         let until = world.now().monotonic + span;
         while world.now().monotonic < until {
@@ -64,7 +64,7 @@ impl Watch {
         }
     }
 
-    /// The share of contacts that nobody reached when it last looked, in percent.
+    /// The percentage of unreachable contacts in the last scan.
     pub(super) fn share(&self) -> f64 {
         100.0 * self.bad.len() as f64 / self.contacts as f64
     }
@@ -75,7 +75,7 @@ impl Watch {
             let what = format!("{what} of the time that one stayed");
             report.push(row(&what, "min", self.stayed.quantile(share)));
         }
-        // Who is silent for nearly a refresh is asked, and fails twice before it is over.
+        // A contact that is silent for nearly a refresh interval is probed, and fails twice before the interval ends.
         let most = refresh.as_secs_f64() / 60.0;
         let silent = self.silent.as_secs_f64() / 60.0;
         let longest = row("the longest after it was last heard of", "min", silent);

@@ -1,25 +1,27 @@
-//! Two nodes that are told to connect: over the address where the other is reached, else over a relay at once, and
-//! beside that by punching.
+//! Connection attempts: direct if the target is reachable, otherwise through a relay with hole punching in parallel.
 //!
 //! ```text
-//!   asks ──OPEN──► relay ──► both have a session ──► a handshake and the first request through it ──► CANDIDATES known
+//! dialler ─OPEN──► relay ──► both have a session ──► a handshake and the first request through it ──► CANDIDATES known
 //!                                                                                                     │
-//!                  both ◄──GO── relay ◄──MEET── asks ◄─────────────── a machine at each end ◄─────────┘
+//!                  both ◄──GO── relay ◄──MEET── dialler ◄────── a state machine at each end ◄─────────┘
 //! ```
 
 use std::net::{IpAddr, SocketAddr};
 
-use kad_core::Duration;
+use kad_core::{Duration, NodeId};
+use kad_net::nat::agent::NoAnswer;
 use kad_net::nat::model::PORT;
 use kad_net::nat::punch::{Dialler, Event};
-use kad_net::nat::relay::{self, SessionId, Verdict};
+use kad_net::nat::relay::{SessionId, Verdict};
+use kad_net::wire::reach::{ReachAnswer, ReachRequest};
 
 use super::World;
+use super::agent::For;
 use super::words::{Flight, Word};
 use crate::nat::{Meeting, Role, host};
 use crate::world::Arrival;
 
-/// How long one who dials an address waits for it alone before relays are asked as well.
+/// The head start of a direct dial before relays are tried as well.
 const ALONE: Duration = Duration::from_millis(500);
 
 /// The first time that a datagram of a handshake waits for an answer; then twice as long, and so on.
@@ -28,17 +30,17 @@ const RESEND: Duration = Duration::from_millis(300);
 /// The longest of these.
 const RESEND_AT_MOST: Duration = Duration::from_secs(5);
 
-/// What applications say while there is only the relay: so many datagrams, so long after one another.
+/// Application traffic on a relayed path: 32 datagrams, 100 ms apart.
 const DATAGRAMS: u32 = 32;
 const BETWEEN: Duration = Duration::from_millis(100);
 
 /// Bytes of a full QUIC packet, and with the relay's header.
 const FULL: u16 = 1_209;
 
-/// When applications that got no direct path hang up: after three rounds of punches.
+/// Applications without a direct path disconnect after three rounds of hole punching.
 const HANG_UP: Duration = Duration::from_secs(150);
 
-/// How far two are that talk through a relay.
+/// The stage of a relayed connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Asking,
@@ -47,18 +49,18 @@ enum Stage {
     Talking,
 }
 
-/// What the two of a meeting have between them.
+/// The state of a connection attempt.
 pub(in crate::world) struct Talk {
-    /// Relays that the card names, and how many of them were asked.
+    /// Relays that the peer record names, and how many of them were asked.
     relays: Vec<u32>,
     asked: usize,
     stage: Stage,
     pub(super) session: Option<(u32, SessionId)>,
-    /// What the relay told each end: where the other one is seen, and where it is itself.
+    /// The observed addresses that the relay reported to each end: the peer's and its own.
     pub(super) told: [Option<(IpAddr, SocketAddr)>; 2],
 }
 
-/// Something that one of them does later.
+/// A deferred step of a connection attempt.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::world) enum Errand {
     Impatient,
@@ -78,17 +80,15 @@ pub(in crate::world) enum Errand {
 }
 
 impl World {
-    /// A node connects to another, whose card it has: where that is reached, and at which relays it has places. What
-    /// comes of it stands in [`meetings`](Self::meetings) under the number that is returned.
+    /// Connects a node to another, using the address and relay reservations in the target's peer record. Returns the
+    /// index of the attempt in [`meetings`](Self::meetings).
     ///
     /// # Panics
     /// If one of them has not been [settled](Self::settle): a bug of the experiment.
     pub fn connect(&mut self, from: usize, to: usize) -> usize {
-        let card = &self.homes[to];
-        let relays = card
-            .reservations
-            .held()
-            .filter_map(|id| self.numbers.get(&id).copied());
+        let peer_record = &self.homes[to];
+        let relays = peer_record.agent.relays();
+        let relays = relays.filter_map(|(id, ..)| self.numbers.get(&id).copied());
         let talk = Talk {
             relays: relays.collect(),
             asked: 0,
@@ -96,9 +96,9 @@ impl World {
             session: None,
             told: [None; 2],
         };
-        let verified = card.reachability.reachable().next();
+        let verified = peer_record.agent.reachable().next();
         let chosen = (self.role(to) == Role::Server).then(|| SocketAddr::from((host(to as u32), PORT)));
-        let leg = self.homes[from].legs.get(&self.nodes[to].id).copied();
+        let leg = self.homes[from].relay.address_of(self.nodes[to].id);
         let number = self.meetings.len();
         self.meetings.push(Meeting {
             from,
@@ -113,7 +113,7 @@ impl World {
         });
         self.talks.push(talk);
         let meeting = number as u32;
-        // Who has a place at the one that asks has a connection to it, and is called over the same way.
+        // A target with a reservation at the initiator is dialled over the path of that connection.
         if let Some(address) = verified.or(chosen).or(leg) {
             self.post_to(from as u32, address, Word::Initial { meeting });
             self.later(meeting, ALONE, Errand::Impatient);
@@ -140,7 +140,7 @@ impl World {
             talk.asked += 1;
             if relay != from {
                 let to = self.nodes[to as usize].id;
-                self.post(from, relay, PORT, Word::Open { meeting, to });
+                self.request_of(from, relay, ReachRequest::Open { to }, For::Meeting(meeting));
                 self.later(meeting, 2 * ALONE, Errand::Impatient);
                 return;
             }
@@ -154,7 +154,7 @@ impl World {
             Errand::Impatient => {
                 let it = &mut self.meetings[meeting as usize];
                 if it.direct.is_none() && stage == Stage::Asking {
-                    // The first time nobody was asked, and nobody has failed to answer.
+                    // On the first call no relay has been tried, so none has failed.
                     it.refused += u32::from(self.talks[meeting as usize].asked > 0);
                     self.ask_relay(meeting);
                 }
@@ -190,9 +190,74 @@ impl World {
                     self.homes[end as usize].attempts.remove(&meeting);
                 }
                 if let Some((relay, session)) = self.talks[meeting as usize].session.take() {
-                    self.post(from, relay, PORT, Word::Close { session });
+                    self.request_of(from, relay, ReachRequest::Close { session }, For::Agent);
                 }
             }
+        }
+    }
+
+    pub(super) fn request_of(&mut self, by: u32, to: u32, request: ReachRequest, for_whom: For) {
+        let peer = self.nodes[to as usize].id;
+        self.request(by, peer, request, for_whom);
+    }
+
+    /// The connection attempt of a session at a relay.
+    pub(super) fn meeting_at(&self, relay: u32, session: SessionId) -> Option<u32> {
+        self.homes[relay as usize].sessions.get(&session).copied()
+    }
+
+    /// Handles a relay's notification of a session, with the observed addresses of the peer and of the node.
+    pub(super) fn on_session(&mut self, relay: u32, session: SessionId, told: (IpAddr, SocketAddr)) {
+        if let Some(meeting) = self.meeting_at(relay, session) {
+            self.talks[meeting as usize].told[1] = Some(told);
+        }
+    }
+
+    /// A relay has answered OPEN or MEET.
+    pub(super) fn on_meeting_answer(
+        &mut self,
+        at: u32,
+        meeting: u32,
+        relay: NodeId,
+        request: &ReachRequest,
+        answer: Result<ReachAnswer, NoAnswer>,
+    ) {
+        let (Some(&relay), is_asking) = (
+            self.numbers.get(&relay),
+            self.talks[meeting as usize].stage == Stage::Asking,
+        ) else {
+            return;
+        };
+        match answer {
+            Ok(ReachAnswer::Opened {
+                session,
+                peer_host,
+                seen,
+                ..
+            }) if is_asking => {
+                let talk = &mut self.talks[meeting as usize];
+                talk.told[0] = Some((peer_host, seen));
+                (talk.stage, talk.session) = (Stage::Shaking, Some((relay, session)));
+                self.measure(meeting, relay);
+                self.send_flight(at, meeting, Flight::Initial);
+                let (asking, after) = (false, RESEND);
+                self.later(meeting, after, Errand::Resend { asking, after });
+                self.later(meeting, HANG_UP, Errand::HangUp);
+            }
+            // Another relay was faster.
+            Ok(ReachAnswer::Opened { session, .. }) => {
+                self.request_of(at, relay, ReachRequest::Close { session }, For::Agent);
+            }
+            Ok(ReachAnswer::Meet { wait }) => self.tell_attempt(at, meeting, Event::Go { wait }),
+            Err(NoAnswer::Refused(_)) if matches!(request, ReachRequest::Meet { .. }) => {
+                self.tell_attempt(at, meeting, Event::Busy);
+            }
+            // After silence the next relay was asked already.
+            Err(NoAnswer::Refused(_)) if is_asking => {
+                self.meetings[meeting as usize].refused += 1;
+                self.ask_relay(meeting);
+            }
+            _ => {}
         }
     }
 
@@ -210,72 +275,8 @@ impl World {
         self.post(from, relay, PORT, word);
     }
 
-    pub(super) fn on_meeting(&mut self, from: u32, seen: SocketAddr, to: u32, word: Word) {
+    pub(super) fn on_meeting(&mut self, seen: SocketAddr, to: u32, word: Word) {
         match word {
-            Word::Open { meeting, to: peer } => {
-                let open = relay::Event::Open {
-                    peer: self.nodes[from as usize].id,
-                    leg: seen,
-                    relayed: false,
-                    to: peer,
-                };
-                let serves = self.role(to as usize) == Role::Server;
-                let actions = if serves {
-                    self.tell_relay(to, open)
-                } else {
-                    Vec::new()
-                };
-                let opened = actions.into_iter().find_map(|action| match action {
-                    relay::Action::Opened { session, .. } => Some(session),
-                    _ => None,
-                });
-                let leg = self.homes[to as usize].legs.get(&peer).copied();
-                let (Some(session), Some(leg)) = (opened, leg) else {
-                    self.post(to, from, seen.port(), Word::NotOpened { meeting });
-                    return;
-                };
-                self.homes[to as usize].served.sessions += 1;
-                for (own, other, asks) in [(seen, leg, true), (leg, seen, false)] {
-                    let opened = Word::Opened {
-                        meeting,
-                        session,
-                        peer: other.ip(),
-                        own,
-                        asks,
-                    };
-                    self.post_to(to, own, opened);
-                }
-            }
-            Word::Opened {
-                meeting,
-                session,
-                peer,
-                own,
-                asks,
-            } => {
-                let talk = &mut self.talks[meeting as usize];
-                if !asks {
-                    talk.told[1] = Some((peer, own));
-                } else if talk.stage == Stage::Asking {
-                    talk.told[0] = Some((peer, own));
-                    (talk.stage, talk.session) = (Stage::Shaking, Some((from, session)));
-                    self.measure(meeting, from);
-                    self.send_flight(to, meeting, Flight::Initial);
-                    let (asking, after) = (false, RESEND);
-                    self.later(meeting, after, Errand::Resend { asking, after });
-                    self.later(meeting, HANG_UP, Errand::HangUp);
-                } else {
-                    self.post(to, from, PORT, Word::Close { session });
-                }
-            }
-            Word::NotOpened { meeting } if self.talks[meeting as usize].stage == Stage::Asking => {
-                self.meetings[meeting as usize].refused += 1;
-                self.ask_relay(meeting);
-            }
-            Word::Close { session } => {
-                let peer = self.nodes[from as usize].id;
-                self.tell_relay(to, relay::Event::Close { session, peer });
-            }
             Word::Relay {
                 meeting,
                 session,
@@ -283,17 +284,13 @@ impl World {
                 flight,
             } => {
                 if self.ends(meeting).contains(&to) {
-                    self.on_flight(to, meeting, flight);
-                } else if let Verdict::Forward { to: other } =
-                    self.homes[to as usize]
-                        .relay
-                        .forward(self.now, session, seen, bytes.into())
-                {
+                    return self.on_flight(to, meeting, flight);
+                }
+                let relay = &mut self.homes[to as usize].relay;
+                if let Verdict::Forward { to: other } = relay.forward(self.now, session, seen, bytes.into()) {
                     self.post_to(to, other, word);
                 }
             }
-            Word::Meet { meeting, peer } => self.on_meet(from, seen, to, meeting, peer),
-            Word::Go { meeting, wait } => self.tell_attempt(to, meeting, Event::Go { wait }),
             Word::Punch { meeting } => self.tell_attempt(to, meeting, Event::Heard { from: seen }),
             Word::Initial { meeting } => {
                 self.tell_attempt(to, meeting, Event::Arriving);

@@ -1,8 +1,10 @@
-//! Each message through the NATs of both ends.
+//! Passes each message through the NATs of both ends.
 
 use std::net::SocketAddr;
 
+use kad_net::nat::agent::{Event, NoAnswer};
 use kad_net::nat::model::PORT;
+use kad_net::wire::reach::ReachAnswer;
 
 use super::words::Word;
 use crate::nat::{host, number};
@@ -10,8 +12,8 @@ use crate::world::calls::{Call, CallId};
 use crate::world::{Arrival, Mind, NOBODY, World};
 
 impl World {
-    /// A packet of a node goes out to a port of another. Says from which port it is seen to come; `None` if it is not
-    /// let out. Where there are no NATs everybody is at the same port.
+    /// Passes an outbound packet through the sender's NAT. Returns its external source port, or `None` if it is
+    /// blocked. Without NATs all nodes use the same port.
     pub(in crate::world) fn leaves(&mut self, from: u32, to: u32, port: u16) -> Option<u16> {
         if self.homes.is_empty() || from == NOBODY {
             return Some(PORT);
@@ -22,7 +24,7 @@ impl World {
         Some(seen.port())
     }
 
-    /// A packet that is seen to come from a port of a node arrives at a port of another. Says whether it gets in.
+    /// Passes an inbound packet to the receiver's NAT and returns whether it is admitted.
     pub(in crate::world) fn gets_in(&mut self, from: u32, source: u16, to: u32, port: u16) -> bool {
         if self.homes.is_empty() || from == NOBODY {
             return true;
@@ -71,7 +73,7 @@ impl World {
         gets_in
     }
 
-    /// A node says something to another, at the port where it is known to be.
+    /// Sends a packet to a port of another node.
     pub(super) fn post(&mut self, from: u32, to: u32, port: u16, word: Word) {
         let Some(source) = self.leaves(from, to, port) else {
             return;
@@ -79,7 +81,9 @@ impl World {
         let (one, other) = (self.nodes[from as usize].place, self.nodes[to as usize].place);
         let one_way = self.one_way(one, other);
         let mut leaves = self.now;
-        if word.is_asked() && !self.pools[from as usize].has(to, self.now, self.links.idle) {
+        if matches!(word, Word::Request { .. })
+            && !self.pools[from as usize].has(to, self.now, self.links.idle)
+        {
             self.traffic.dials += 1;
             leaves = leaves + self.links.handshake(one_way, &mut self.wires);
         }
@@ -96,7 +100,7 @@ impl World {
         );
     }
 
-    /// Something goes to an address, whoever is there.
+    /// Sends a packet to an address.
     pub(super) fn post_to(&mut self, from: u32, address: SocketAddr, word: Word) {
         let SocketAddr::V4(v4) = address else { return };
         if let Some(to) = number(*v4.ip()).filter(|to| (*to as usize) < self.homes.len()) {
@@ -108,23 +112,33 @@ impl World {
         if matches!(self.nodes[to as usize].mind, Mind::Down) || !self.gets_in(from, source, to, port) {
             return;
         }
-        if word.is_asked() {
+        if matches!(word, Word::Request { .. }) {
             self.meet(from, to);
         }
         let seen = SocketAddr::from((host(from), source));
         match word {
-            Word::Open { .. }
-            | Word::Opened { .. }
-            | Word::NotOpened { .. }
-            | Word::Close { .. }
-            | Word::Relay { .. }
-            | Word::Meet { .. }
-            | Word::Go { .. }
-            | Word::Punch { .. }
-            | Word::Initial { .. }
-            | Word::Answer { .. }
-            | Word::Finished { .. } => self.on_meeting(from, seen, to, word),
-            _ => self.on_reach(from, seen, to, word),
+            Word::Request { id, request } => self.on_request_for_agent(from, seen, to, id, &request),
+            Word::Response { id, answer } => {
+                self.note_dialled(to, from);
+                let answer = match *answer {
+                    ReachAnswer::Refused(why) => Err(NoAnswer::Refused(why)),
+                    answer => Ok(answer),
+                };
+                self.end_request(to, id, answer);
+            }
+            Word::Probe { nonce } => {
+                let is_unsolicited = self.is_unsolicited(to, seen);
+                let from = seen;
+                self.feed_agent(
+                    to,
+                    Event::Probed {
+                        from,
+                        nonce,
+                        is_unsolicited,
+                    },
+                );
+            }
+            _ => self.on_meeting(seen, to, word),
         }
     }
 }

@@ -1,17 +1,17 @@
-//! Punching: both ends of a meeting have a machine that tries to get a direct path, beside the relayed one.
+//! Hole punching: both ends of a relayed connection run a state machine that tries to open a direct path.
 
 use std::net::SocketAddr;
 
-use kad_core::{Duration, Instant, NodeId};
+use kad_core::{Duration, Instant};
 use kad_net::nat::candidates::{Candidate, CandidateKind, Meeting as Encounter};
-use kad_net::nat::coordinator::Party;
-use kad_net::nat::model::PORT;
+use kad_net::nat::observation::Family;
 use kad_net::nat::punch::{Action, DIAL_RTT, Dialler, Event, Punch, Setup};
+use kad_net::wire::reach::ReachRequest;
 
+use super::agent::For;
 use super::meet::Errand;
 use super::words::Word;
-use super::{SCOPE, SOCKET, World};
-use crate::nat::host;
+use super::{SCOPE, World};
 
 /// A session that is not needed any more is closed when its streams have ended.
 const DRAINING: Duration = Duration::from_secs(1);
@@ -19,7 +19,6 @@ const DRAINING: Duration = Duration::from_secs(1);
 /// One end's attempt to get a direct path.
 pub(super) struct Attempt {
     machine: Punch,
-    peer: u32,
     /// Where it sends first packets of a handshake to.
     pub(super) dialling: bool,
 }
@@ -31,25 +30,22 @@ impl Attempt {
 }
 
 impl World {
-    /// Where a node may be, as it tells one whom it talks to.
+    /// The address candidates that a node sends to its peer.
     fn candidates(&self, number: u32, own: SocketAddr) -> Vec<Candidate> {
         let home = &self.homes[number as usize];
         let of = |kind| move |address| Candidate { address, kind };
-        let verified = home.reachability.reachable().map(of(CandidateKind::Verified));
-        let mapped = home
-            .front
-            .forwarded
-            .then(|| SocketAddr::from((host(number), PORT)));
-        let mapped = mapped.into_iter().map(of(CandidateKind::Mapped));
+        let verified = home.agent.reachable().map(of(CandidateKind::Verified));
+        let mapped = home.agent.mapped().iter().copied();
+        let mapped = mapped.map(of(CandidateKind::Mapped));
         // Also where only the relay has seen it: that is its host at least, whatever the port.
-        let observed = home.observations.candidates(SOCKET).iter().copied().chain([own]);
+        let observed = home.agent.observed().into_iter().chain([own]);
         verified
             .chain(mapped)
             .chain(observed.map(of(CandidateKind::Observed)))
             .collect()
     }
 
-    /// One end knows where the other may be, and begins. Says whether there is any hope.
+    /// Starts hole punching at one end, which has the peer's candidates. Returns whether it can succeed.
     pub(super) fn attempt(&mut self, at: u32, meeting: u32, asks: bool) -> bool {
         let [from, to] = self.ends(meeting);
         let (peer, this, that) = if asks { (to, 0, 1) } else { (from, 1, 0) };
@@ -67,8 +63,8 @@ impl World {
             local: self.nodes[at as usize].id,
             peer: self.nodes[peer as usize].id,
             asks,
-            own_class: self.homes[at as usize].observations.class(SOCKET),
-            peer_class: self.homes[peer as usize].observations.class(SOCKET),
+            own_class: self.homes[at as usize].agent.nat_class(Family::V4),
+            peer_class: self.homes[peer as usize].agent.nat_class(Family::V4),
             targets: encounter.targets(&ranked),
         };
         let Ok(machine) = Punch::new(setup, self.now) else {
@@ -76,7 +72,6 @@ impl World {
         };
         let attempt = Attempt {
             machine,
-            peer,
             dialling: false,
         };
         // A request that came twice changes nothing.
@@ -85,51 +80,15 @@ impl World {
         true
     }
 
+    /// Asks the relay to coordinate a round.
     pub(super) fn ask_to_meet(&mut self, at: u32, meeting: u32) {
-        let attempts = &self.homes[at as usize].attempts;
-        let (Some((relay, _)), Some(attempt)) =
-            (self.talks[meeting as usize].session, attempts.get(&meeting))
-        else {
-            return;
-        };
-        let peer = self.nodes[attempt.peer as usize].id;
-        self.post(at, relay, PORT, Word::Meet { meeting, peer });
-    }
-
-    /// The relay tells both when to begin.
-    pub(super) fn on_meet(&mut self, from: u32, seen: SocketAddr, at: u32, meeting: u32, peer: NodeId) {
-        let (Some(&leg), Some(&other)) = (self.homes[at as usize].legs.get(&peer), self.numbers.get(&peer))
-        else {
-            return;
-        };
-        let place = |number: u32| self.nodes[number as usize].place;
-        let (relay, one, two) = (place(at), place(from), place(other));
-        let rtts = [one, two].map(|end| 2 * self.one_way(relay, end));
-        let party = |id, leg: SocketAddr, rtt| Party {
-            id,
-            host: leg.ip(),
-            rtt,
-        };
-        let parties = [
-            party(self.nodes[from as usize].id, seen, rtts[0]),
-            party(peer, leg, rtts[1]),
-        ];
-        let home = &mut self.homes[at as usize];
-        if let Ok(gos) = home.coordinator.introduce(self.now, parties[0], parties[1]) {
-            for (go, leg) in gos.into_iter().zip([seen, leg]) {
-                self.post_to(
-                    at,
-                    leg,
-                    Word::Go {
-                        meeting,
-                        wait: go.wait,
-                    },
-                );
-            }
+        if let Some((relay, session)) = self.talks[meeting as usize].session {
+            let request = ReachRequest::Meet { session };
+            self.request_of(at, relay, request, For::Meeting(meeting));
         }
     }
 
-    /// The answer to the first packet of a handshake: a direct path stands.
+    /// The answer to the first packet of a handshake: a direct path is established.
     pub(super) fn on_answer(&mut self, seen: SocketAddr, at: u32, meeting: u32) {
         match self.homes[at as usize].attempts.get_mut(&meeting) {
             Some(attempt) if attempt.dialling => {

@@ -1,65 +1,25 @@
-//! What nodes say to each other about reaching each other.
+//! Packets between nodes behind NATs.
 
-use std::net::{IpAddr, SocketAddr};
-
-use kad_core::{Duration, NodeId};
 use kad_net::nat::relay::SessionId;
+use kad_net::wire::reach::{ReachAnswer, ReachRequest};
 
-/// One message, or one raw packet.
-#[derive(Debug, Clone, Copy)]
+/// One message over a connection, or one raw packet.
+#[derive(Debug)]
 pub(in crate::world) enum Word {
-    /// Whoever dials asks where it is seen.
-    Hello,
-    /// There.
-    Heard { own: u16 },
-    /// A client asks a helper to have an address probed.
-    Check { address: SocketAddr, nonce: [u8; 16] },
-    /// The helper asks a target.
-    DialBack { address: SocketAddr, nonce: [u8; 16] },
-    /// What the target said.
-    DialledBack { nonce: [u8; 16], accepted: bool },
-    /// What the helper said.
-    Checked { nonce: [u8; 16], passed_on: bool },
-    /// A raw packet.
+    /// A request about NAT traversal.
+    Request { id: u64, request: Box<ReachRequest> },
+    /// The answer to the request with this id.
+    Response { id: u64, answer: Box<ReachAnswer> },
+    /// A reachability probe.
     Probe { nonce: [u8; 16] },
-    /// A client asks for a place.
-    Reserve,
-    /// It has one.
-    Reserved { lifetime: Duration },
-    /// It has none, or no more.
-    NoPlace,
-    /// It wants it no more.
-    Release,
-    /// It is still there: every 15 s.
-    Keep,
-    /// So is the relay, which sees it at this port.
-    Kept { own: u16 },
-    /// A session with somebody who has a place.
-    Open { meeting: u32, to: NodeId },
-    /// Both are told of it, where the other is seen, and where they are seen themselves.
-    Opened {
-        meeting: u32,
-        session: SessionId,
-        peer: IpAddr,
-        own: SocketAddr,
-        asks: bool,
-    },
-    /// There is none.
-    NotOpened { meeting: u32 },
-    /// One of the two ends it.
-    Close { session: SessionId },
-    /// A datagram for the other end.
+    /// A datagram for the other end of a session.
     Relay {
         meeting: u32,
         session: SessionId,
         bytes: u16,
         flight: Flight,
     },
-    /// The asking end asks for a round of punches.
-    Meet { meeting: u32, peer: NodeId },
-    /// Both are told to begin.
-    Go { meeting: u32, wait: Duration },
-    /// A raw packet; its MAC is right.
+    /// A hole-punching packet with a valid MAC.
     Punch { meeting: u32 },
     /// The first packet of a handshake.
     Initial { meeting: u32 },
@@ -72,61 +32,30 @@ pub(in crate::world) enum Word {
 /// What a relayed datagram carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::world) enum Flight {
-    /// A handshake begins.
+    /// The first packet of a handshake.
     Initial,
-    /// Its answer.
+    /// The answer to it.
     Answer,
-    /// It ends, and the first request goes with it, and where the asking end is.
+    /// The last packet, with the first request and the candidates of the initiator.
     Request,
-    /// The first answer, and where the other end is.
+    /// The first answer, with the candidates of the other end.
     Reply,
-    /// What applications say.
+    /// Datagrams of applications.
     Data,
 }
 
 impl Word {
-    /// Whether it goes over a connection, which is made first where there is none.
-    pub(super) const fn is_asked(&self) -> bool {
-        matches!(
-            self,
-            Self::Check { .. }
-                | Self::DialBack { .. }
-                | Self::Hello
-                | Self::Reserve
-                | Self::Release
-                | Self::Keep
-                | Self::Open { .. }
-                | Self::Meet { .. }
-        )
-    }
-
     /// A number for each kind.
     pub(in crate::world) const fn number(&self) -> u64 {
         match self {
-            Self::Hello => 99,
-            Self::Heard { .. } => 100,
-            Self::Check { .. } => 101,
-            Self::DialBack { .. } => 102,
-            Self::DialledBack { .. } => 103,
-            Self::Checked { .. } => 104,
-            Self::Probe { .. } => 105,
-            Self::Reserve => 106,
-            Self::Reserved { .. } => 107,
-            Self::NoPlace => 108,
-            Self::Release => 109,
-            Self::Keep => 110,
-            Self::Kept { .. } => 111,
-            Self::Open { .. } => 112,
-            Self::Opened { .. } => 113,
-            Self::NotOpened { .. } => 114,
-            Self::Close { .. } => 115,
-            Self::Relay { .. } => 116,
-            Self::Meet { .. } => 117,
-            Self::Go { .. } => 118,
-            Self::Punch { .. } => 119,
-            Self::Initial { .. } => 120,
-            Self::Answer { .. } => 121,
-            Self::Finished { .. } => 122,
+            Self::Request { .. } => 100,
+            Self::Response { .. } => 101,
+            Self::Probe { .. } => 102,
+            Self::Relay { .. } => 103,
+            Self::Punch { .. } => 104,
+            Self::Initial { .. } => 105,
+            Self::Answer { .. } => 106,
+            Self::Finished { .. } => 107,
         }
     }
 }

@@ -1,0 +1,282 @@
+//! Checks the [contract](crate#the-contract) between a driver and the core, for tests of drivers.
+//!
+//! [`Checked`] has the methods of [`Kademlia`] that a driver calls. Run the driver on it in tests: it panics at the
+//! first input or output that breaks the contract.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use core::fmt::{self, Write as _};
+
+use crate::{
+    Address, Command, Config, Contact, Event, Input, Instant, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS,
+    NodeId, Now, Outbox, Output, QUERY_TIMEOUT, QueryId, ReplyId, Request, RequestId, StoreId, StoreOp,
+    StoreReply,
+};
+
+/// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query: that cancels at most
+/// three requests to each of k contacts, starts one query, and emits one event.
+const MAX_OUTPUTS: usize = 64 * (3 * MAX_CLOSER + 8);
+
+/// A [`Kademlia`] that checks each input and output.
+#[derive(Debug)]
+pub struct Checked<A> {
+    machine: Kademlia<A>,
+    config: Arc<Config>,
+    checks_driver: bool,
+    last: Now,
+    asked: BTreeMap<RequestId, Contact<A>>,
+    owed: BTreeSet<ReplyId>,
+    storing: BTreeMap<StoreId, (Instant, StoreOp)>,
+    running: BTreeSet<QueryId>,
+    /// The ids in the routing table, according to the events.
+    contacts: BTreeSet<NodeId>,
+    trace: Fnv,
+    most_outputs: usize,
+}
+
+impl<A: Address> Checked<A> {
+    /// As [`Kademlia::new`].
+    #[must_use]
+    pub fn new(local: NodeId, config: Arc<Config>, seed: u64, now: Now) -> Self {
+        Self {
+            machine: Kademlia::new(local, Arc::clone(&config), seed, now),
+            config,
+            checks_driver: true,
+            last: now,
+            asked: BTreeMap::new(),
+            owed: BTreeSet::new(),
+            storing: BTreeMap::new(),
+            running: BTreeSet::new(),
+            contacts: BTreeSet::new(),
+            trace: Fnv(0xcbf2_9ce4_8422_2325),
+            most_outputs: 0,
+        }
+    }
+
+    /// Accepts store replies that are unexpected or of the wrong kind, to test the core with them.
+    #[must_use]
+    pub const fn with_arbitrary_replies(mut self) -> Self {
+        self.checks_driver = false;
+        self
+    }
+
+    /// The core, to read from.
+    #[must_use]
+    pub const fn machine(&self) -> &Kademlia<A> {
+        &self.machine
+    }
+
+    /// As [`Kademlia::poll_timeout`].
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        self.machine.poll_timeout()
+    }
+
+    /// A hash of all outputs so far. The same seed and inputs give the same.
+    #[must_use]
+    pub const fn trace(&self) -> u64 {
+        self.trace.0
+    }
+
+    /// The most outputs that one input had so far.
+    #[must_use]
+    pub const fn most_outputs(&self) -> usize {
+        self.most_outputs
+    }
+
+    /// Requests without a response so far. The driver still has to end them.
+    #[must_use]
+    pub const fn asked(&self) -> &BTreeMap<RequestId, Contact<A>> {
+        &self.asked
+    }
+
+    /// Store operations without a reply so far. The driver still has to end them.
+    pub fn storing(&self) -> impl Iterator<Item = StoreId> {
+        self.storing.keys().copied()
+    }
+
+    /// Queries that have not ended.
+    #[must_use]
+    pub const fn running(&self) -> &BTreeSet<QueryId> {
+        &self.running
+    }
+
+    /// As [`Kademlia::query`].
+    ///
+    /// # Panics
+    /// If an output breaks the contract, or the clock went back.
+    pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
+        self.check_clock(now);
+        let before = out.len();
+        let query = self.machine.query(now, command, out);
+        assert!(self.running.insert(query), "{query:?} was used again");
+        self.check(out, before);
+        query
+    }
+
+    /// As [`Kademlia::handle`].
+    ///
+    /// # Panics
+    /// If the input or an output breaks the contract.
+    pub fn handle(&mut self, now: Now, input: Input<A>, out: &mut Outbox<A>) {
+        self.check_clock(now);
+        let (before, is_timeout) = (out.len(), matches!(input, Input::Timeout));
+        self.note_input(&input);
+        self.machine.handle(now, input, out);
+        self.check(out, before);
+        if is_timeout {
+            let next = self.machine.poll_timeout();
+            assert!(
+                next.is_none_or(|at| at > now.monotonic),
+                "a timeout at {now:?} left one at {next:?}"
+            );
+        }
+    }
+
+    fn check_clock(&mut self, now: Now) {
+        assert!(
+            now.monotonic >= self.last.monotonic,
+            "the driver's clock went back"
+        );
+        self.last = now;
+    }
+
+    /// Checks the outputs behind the first `before`, and the counters.
+    fn check(&mut self, out: &Outbox<A>, before: usize) {
+        let count = out.len() - before;
+        assert!(count <= MAX_OUTPUTS, "{count} outputs of one input");
+        self.most_outputs = self.most_outputs.max(count);
+        let mut is_table_changed = false;
+        for output in out.iter().skip(before) {
+            self.note_output(output);
+            is_table_changed |= matches!(
+                output,
+                Output::Event(Event::ContactAdded(_) | Event::ContactRemoved(_))
+            );
+        }
+        let table = self.machine.table();
+        match is_table_changed {
+            true => {
+                let table: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
+                assert_eq!(table, self.contacts, "the events describe another table");
+            }
+            false => assert_eq!(
+                table.len(),
+                self.contacts.len(),
+                "the table changed without an event"
+            ),
+        }
+        let stats = self.machine.stats();
+        assert_eq!(stats.in_flight, self.asked.len(), "requests in flight");
+        // Operations without a reply for [`QUERY_TIMEOUT`] count as failed.
+        let is_recent = |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
+        let recent = self.storing.values().filter(is_recent).count();
+        let operations = recent..=self.storing.len();
+        assert!(operations.contains(&stats.pending), "operations of the store");
+        // An OFFER is served by a query.
+        assert!(
+            self.owed.len() <= self.storing.len() + stats.queries,
+            "a request was forgotten"
+        );
+        assert!(self.running.len() <= stats.queries, "a query was forgotten");
+        // Twice those of the application with the repairs of its reads, republishing, one refresh, 64 OFFERs.
+        let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 1 + 64;
+        assert!(stats.queries <= most, "{} queries", stats.queries);
+        assert_eq!(
+            stats.contacts as u64,
+            stats.contacts_added - stats.contacts_removed,
+            "contacts that entered and left"
+        );
+    }
+
+    fn note_input(&mut self, input: &Input<A>) {
+        match input {
+            Input::Cancel { query } => {
+                self.running.remove(query);
+            }
+            Input::Request { reply_to, .. } => {
+                assert!(self.owed.insert(*reply_to), "{reply_to:?} was used again");
+            }
+            Input::Response { id, .. } | Input::Failure { id, .. } => {
+                self.asked.remove(id);
+            }
+            Input::Store { id, reply } => {
+                let operation = self.storing.remove(id);
+                assert!(
+                    !self.checks_driver || operation.as_ref().is_some_and(|(_, op)| is_reply_to(op, reply)),
+                    "{reply:?} does not answer {operation:?}"
+                );
+            }
+            Input::Timeout
+            | Input::Role { .. }
+            | Input::Proven { .. }
+            | Input::Stays { .. }
+            | Input::Gone { .. }
+            | Input::Progress { .. } => {}
+        }
+    }
+
+    fn note_output(&mut self, output: &Output<A>) {
+        // Writing to a hash cannot fail.
+        let _ = write!(self.trace, "{output:?}");
+        match output {
+            Output::Request { id, to, request } => {
+                // A node pings itself only if the application wants it.
+                let itself = to.id == self.machine.local_id();
+                assert!(!itself || *request == Request::Ping, "a request to itself");
+                let before = self.asked.insert(*id, to.clone());
+                assert!(before.is_none(), "{id:?} is in flight twice");
+            }
+            Output::Cancel { id } => assert!(self.asked.remove(id).is_some(), "{id:?} was not in flight"),
+            Output::Response { reply_to, .. } => {
+                assert!(self.owed.remove(reply_to), "{reply_to:?} was answered before");
+            }
+            Output::Store { id, op } => {
+                let before = self.storing.insert(*id, (self.last.monotonic, op.clone()));
+                assert!(before.is_none(), "{id:?} is under way twice");
+            }
+            Output::Event(Event::QueryFinished { query, .. }) => {
+                assert!(self.running.remove(query), "{query:?} had ended before");
+            }
+            // One input can add and remove a contact; the table is compared after all outputs.
+            Output::Event(Event::ContactAdded(contact)) => {
+                assert!(self.contacts.insert(contact.id), "{contact:?} was in the table");
+            }
+            Output::Event(Event::ContactRemoved(id)) => {
+                assert!(self.contacts.remove(id), "{id:?} was not in the table");
+            }
+            Output::Event(_) => {}
+        }
+    }
+}
+
+/// Whether a reply has the kind and length that the operation asks for.
+fn is_reply_to(op: &StoreOp, reply: &StoreReply) -> bool {
+    match (op, reply) {
+        (StoreOp::Put { entries, .. }, StoreReply::Put(verdicts)) => entries.len() == verdicts.len(),
+        (StoreOp::Summarize { segments }, StoreReply::Summaries(summaries)) => {
+            segments.len() == summaries.len()
+        }
+        (StoreOp::Compare { parts }, StoreReply::Compared(differences)) => parts.len() == differences.len(),
+        (_, StoreReply::Failed)
+        | (StoreOp::Get { .. }, StoreReply::Found { .. })
+        | (StoreOp::Due(_), StoreReply::Due(_))
+        | (StoreOp::Missing { .. }, StoreReply::Missing(_))
+        | (StoreOp::Fetch { .. }, StoreReply::Fetched { .. })
+        | (StoreOp::Expire { .. }, StoreReply::Expired { .. }) => true,
+        _ => false,
+    }
+}
+
+/// The hash FNV-1a.
+#[derive(Debug)]
+struct Fnv(u64);
+
+impl fmt::Write for Fnv {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        for byte in text.bytes() {
+            self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,437 @@
+//! A machine whose contacts answer after five milliseconds, or after longer, or not at all.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use super::*;
+use crate::{
+    Command, Config, Duration, Event, Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
+    NodeId, Outcome, Output, Parameters, QueryError, QueryId, QueryStats, Read, Record, Request, Response,
+    Rules, StoreReply, UnixTime, Verdict,
+};
+
+const CONTACTS: u64 = 40;
+/// Results per lookup in these tests. A small number makes the holders obvious.
+const K: usize = 8;
+const ROUND_TRIP: Duration = Duration::from_millis(5);
+const START: UnixTime = UnixTime::from_secs(1_000_000);
+
+/// The machine and what surrounds it.
+struct Bench {
+    machine: Kademlia<u32>,
+    now: Now,
+    out: Outbox<u32>,
+    /// Answers under way, by the time at which they come.
+    coming: BTreeMap<(Instant, u64), Input<u32>>,
+    /// Whose answers never come, and whose STOREs take so long.
+    dead: BTreeSet<NodeId>,
+    disks: BTreeMap<NodeId, Duration>,
+    /// How long a STORE takes on the uplink of the machine, where they queue; `None` if they leave at once.
+    uplink: Option<Duration>,
+    /// When the uplink is free again.
+    free: Instant,
+    pings: Vec<NodeId>,
+    ended: BTreeMap<QueryId, (Result<Outcome<u32>, QueryError>, QueryStats)>,
+}
+
+impl Bench {
+    /// Knows every peer and its round-trip time.
+    fn new() -> Self {
+        let config = Config {
+            k: K,
+            ..Config::default()
+        };
+        let now = Now {
+            monotonic: Instant::ZERO,
+            unix: START,
+        };
+        let mut bench = Self {
+            machine: Kademlia::new(NodeId::default(), Arc::new(config), 1, now),
+            now,
+            out: Outbox::new(),
+            coming: BTreeMap::new(),
+            dead: BTreeSet::new(),
+            disks: BTreeMap::new(),
+            uplink: None,
+            free: Instant::ZERO,
+            pings: Vec::new(),
+            ended: BTreeMap::new(),
+        };
+        for _ in 0..10 {
+            for n in 1..=CONTACTS {
+                let _ = bench.run(Command::Ping { contact: contact(n) });
+            }
+        }
+        assert_eq!(bench.machine.table().len() as u64, CONTACTS);
+        bench.pings.clear();
+        bench
+    }
+
+    /// What came of a command.
+    fn run(&mut self, command: Command<u32>) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
+        let query = self.machine.query(self.now, command, &mut self.out);
+        self.carry_out();
+        loop {
+            if let Some(ended) = self.ended.remove(&query) {
+                return ended;
+            }
+            let timer = self.machine.poll_timeout().expect("there is always upkeep");
+            match self.coming.first_key_value() {
+                Some((&(at, _), _)) if at <= timer => {
+                    let (_, input) = self.coming.pop_first().expect("it was there");
+                    self.now.monotonic = at.max(self.now.monotonic);
+                    self.feed(input);
+                }
+                _ => {
+                    self.now.monotonic = timer;
+                    self.feed(Input::Timeout);
+                }
+            }
+        }
+    }
+
+    fn feed(&mut self, input: Input<u32>) {
+        self.machine.handle(self.now, input, &mut self.out);
+        self.carry_out();
+    }
+
+    fn carry_out(&mut self) {
+        while let Some(output) = self.out.pop() {
+            match output {
+                Output::Request { id, to, request } => {
+                    if request == Request::Ping {
+                        self.pings.push(to.id);
+                    }
+                    if self.dead.contains(&to.id) {
+                        continue;
+                    }
+                    let disk = self.disks.get(&to.id).copied().unwrap_or_default();
+                    let mut left = self.now.monotonic;
+                    if let (Some(takes), Request::Store { .. }) = (self.uplink, &request) {
+                        let queued = Input::Progress { id, sent: false };
+                        self.machine.handle(self.now, queued, &mut self.out);
+                        self.free = self.free.max(left) + takes;
+                        left = self.free;
+                        let sent = Input::Progress { id, sent: true };
+                        self.coming.insert((left, id.0), sent);
+                    }
+                    let (took, response) = match request {
+                        Request::Ping => (
+                            ROUND_TRIP,
+                            Response::Pong {
+                                unix: self.now.unix,
+                                observed: 0,
+                            },
+                        ),
+                        Request::Store { .. } => (
+                            ROUND_TRIP + disk,
+                            Response::Stored {
+                                verdicts: [Verdict::Stored].into(),
+                                closer: Vec::new(),
+                            },
+                        ),
+                        Request::FindValue(ask) => (
+                            ROUND_TRIP + disk,
+                            Response::Values {
+                                found: [Found::Record(record(b"one"))]
+                                    .into_iter()
+                                    .filter(|_| ask.key == record(b"one").key() && !disk.is_zero())
+                                    .collect(),
+                                next: None,
+                                closer: Vec::new(),
+                            },
+                        ),
+                        _ => (
+                            ROUND_TRIP,
+                            Response::Nodes {
+                                closer: Vec::new(),
+                                peer_record: None,
+                            },
+                        ),
+                    };
+                    let rtt = Some(ROUND_TRIP);
+                    let input = Input::Response { id, response, rtt };
+                    self.coming.insert((left + took, id.0), input);
+                }
+                Output::Event(Event::QueryFinished {
+                    query,
+                    outcome,
+                    effort,
+                }) => {
+                    self.ended.insert(query, (outcome, effort));
+                }
+                Output::Store { id, .. } => {
+                    let reply = StoreReply::Failed;
+                    self.coming
+                        .insert((self.now.monotonic, id.0), Input::Store { id, reply });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Stores a value at all of the nearest nodes. Returns the holders and the time taken.
+    fn put(&mut self, value: &[u8]) -> (Vec<NodeId>, Duration) {
+        self.store(record(value), usize::MAX)
+    }
+
+    /// The same with any record, until the given number of the nearest nodes hold it.
+    fn store(&mut self, record: Record, enough: usize) -> (Vec<NodeId>, Duration) {
+        let (outcome, effort) = self.run(Command::Store {
+            record,
+            expected: None,
+            keep: false,
+            enough,
+        });
+        let Ok(Outcome::Stored { holders, .. }) = outcome else {
+            panic!("{outcome:?}")
+        };
+        (holders.iter().map(|holder| holder.id).collect(), effort.took)
+    }
+}
+
+fn contact(n: u64) -> Contact<u32> {
+    Contact::new(NodeId::from_limbs([n << 58, 0, 0, 1]), n as u32)
+}
+
+fn rules() -> Rules {
+    let parameters = Parameters::default();
+    Rules::new(NetworkId::new("test", &parameters), &parameters)
+}
+
+const EXPIRY: UnixTime = UnixTime::from_secs(1_086_400);
+
+/// A record among the contacts, of which there are none in the last quarter of the key space.
+fn record(value: &[u8]) -> Record {
+    let record = Record::immutable(value, EXPIRY, &rules(), START).expect("a small value");
+    assert!(record.key().to_limbs()[0] >> 62 < 3, "take another value");
+    record
+}
+
+fn version(value: &[u8]) -> Record {
+    let version = MutableVersion {
+        salt: b"",
+        seq: 1,
+        issued: START,
+        expiry: EXPIRY,
+        value: Some(value),
+    };
+    let owner = Keypair::from_secret(&[7; 32]);
+    Record::mutable(&owner, &version, &rules(), START).expect("a small value")
+}
+
+/// The contacts nearest to a point.
+fn nearest(key: Key) -> Vec<NodeId> {
+    let mut ids: Vec<_> = (1..=CONTACTS).map(|n| contact(n).id).collect();
+    ids.sort_by_key(|id| id.distance(key));
+    ids
+}
+
+/// A little more than a contact with a known round trip has until it is late.
+fn late() -> Duration {
+    ROUND_TRIP + Config::default().tuning.timeouts.hedge_floor + Duration::from_millis(1)
+}
+
+#[test]
+fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
+    let mut bench = Bench::new();
+    let ids = nearest(record(b"one").key());
+    bench.dead.extend([ids[0], ids[5]]);
+    let (mut holders, took) = bench.put(b"one");
+    holders.sort_by_key(|id| id.distance(record(b"one").key()));
+    let living: Vec<_> = ids
+        .iter()
+        .copied()
+        .filter(|id| !bench.dead.contains(id))
+        .collect();
+    assert_eq!(holders[..K], living[..K]);
+    assert!(took <= 2 * late() + 4 * ROUND_TRIP, "{took:?}");
+    // It is not marked as dead yet: a slow peer has half a second to answer a PING.
+    for id in &ids[..K] {
+        let entry = bench
+            .machine
+            .table()
+            .get(*id)
+            .expect("nobody is thrown out so soon");
+        assert_eq!(entry.failures, 0);
+    }
+}
+
+/// Stores at three quarters of the nearest, three of which are dead; how long that took.
+fn early_end(record: Record) -> Duration {
+    let mut bench = Bench::new();
+    let ids = nearest(record.key());
+    bench.dead.extend(&ids[4..7]);
+    let (holders, took) = bench.store(record, 3 * K / 4);
+    let told = holders.iter().filter(|id| ids[..K + 3].contains(id)).count();
+    assert!(told >= 3 * K / 4, "{holders:?}");
+    took
+}
+
+#[test]
+fn an_early_end_of_a_put_waits_for_the_dead_until_they_are_late() {
+    let took = early_end(record(b"one"));
+    assert!(took <= late() + 5 * ROUND_TRIP, "{took:?}");
+}
+
+#[test]
+fn an_early_end_of_a_versioned_put_waits_until_they_are_suspected() {
+    let took = early_end(version(b"one"));
+    let pinged = ROUND_TRIP + Config::default().tuning.timeouts.hedge_floor / 2;
+    assert!(took > late() + pinged - ROUND_TRIP, "{took:?}");
+    assert!(took <= late() + pinged + 5 * ROUND_TRIP, "{took:?}");
+}
+
+#[test]
+fn the_next_put_does_not_wait_for_a_peer_that_was_late_once() {
+    let mut bench = Bench::new();
+    let ids = nearest(record(b"one").key());
+    bench.dead.extend([ids[1], ids[2], ids[3]]);
+    let (_, first) = bench.put(b"one");
+    let (holders, second) = bench.put(b"one");
+    assert_eq!(holders.len(), K);
+    assert!(
+        second <= late() + ROUND_TRIP && second < first,
+        "{second:?} {first:?}"
+    );
+}
+
+#[test]
+fn a_suspect_that_lives_is_a_holder_like_any_other() {
+    let mut bench = Bench::new();
+    let ids = nearest(record(b"one").key());
+    bench.dead.insert(ids[1]);
+    bench.put(b"one");
+    let suspect = bench.machine.table().get(ids[1]).expect("kept").contact;
+    assert!(bench.machine.is_suspect(bench.now, suspect));
+    bench.dead.clear();
+    let (mut holders, took) = bench.put(b"one");
+    holders.sort_by_key(|id| id.distance(record(b"one").key()));
+    assert_eq!(holders[..K], ids[..K]);
+    assert!(took <= 2 * ROUND_TRIP, "{took:?}");
+    assert_eq!(bench.machine.liveness.iter(bench.now.monotonic).count(), 0);
+}
+
+#[test]
+fn a_peer_with_a_slow_disk_is_not_dead_and_another_peer_also_gets_the_record() {
+    let mut bench = Bench::new();
+    let ids = nearest(record(b"one").key());
+    bench.disks.insert(ids[2], Duration::from_millis(900));
+    bench.disks.insert(ids[3], Duration::from_millis(900));
+    let (mut holders, took) = bench.put(b"one");
+    holders.sort_by_key(|id| id.distance(record(b"one").key()));
+    assert_eq!(holders[..K], ids[..K], "they are waited for");
+    assert!(holders.contains(&ids[K]), "as if one of two were dead");
+    assert!(took > Duration::from_millis(900), "{took:?}");
+    assert_eq!(bench.machine.stats().failures, 0);
+}
+
+#[test]
+fn no_peer_is_marked_unresponsive_while_all_disks_are_slow() {
+    let mut bench = Bench::new();
+    let ids = nearest(record(b"one").key());
+    for id in &ids {
+        bench.disks.insert(*id, Duration::from_millis(150));
+    }
+    let (holders, _) = bench.put(b"one");
+    assert_eq!(holders.len(), K);
+    assert_eq!(bench.pings, []);
+    assert_eq!(bench.machine.stats().hedges, 0);
+}
+
+#[test]
+fn one_question_to_a_suspect_waits_as_long_as_ever() {
+    let mut bench = Bench::new();
+    let key = record(b"one").key();
+    let ids = nearest(key);
+    bench.dead.insert(ids[0]);
+    bench.put(b"one");
+    let contact = *bench.machine.table().get(ids[0]).expect("kept").contact;
+    let (outcome, effort) = bench.run(Command::Ask { contact, target: key });
+    assert!(outcome.is_err(), "{outcome:?}");
+    assert!(effort.took > 2 * late(), "{effort:?}");
+}
+
+#[test]
+fn while_the_own_uplink_is_the_queue_nothing_is_late() {
+    let mut bench = Bench::new();
+    let before = bench.machine.stats();
+    // Ten times as long as a query may take without progress.
+    let takes = 10 * crate::QUERY_TIMEOUT / K as u32;
+    bench.uplink = Some(takes.min(Duration::from_secs(29)));
+    for _ in 0..3 {
+        let (mut holders, _) = bench.put(b"one");
+        holders.sort_by_key(|id| id.distance(record(b"one").key()));
+        assert_eq!(holders, nearest(record(b"one").key())[..K]);
+    }
+    let after = bench.machine.stats();
+    assert_eq!(
+        (
+            after.hedges,
+            after.failures,
+            after.timeouts,
+            after.contacts_removed
+        ),
+        (
+            before.hedges,
+            before.failures,
+            before.timeouts,
+            before.contacts_removed
+        )
+    );
+}
+
+#[test]
+fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
+    let mut bench = Bench::new();
+    bench.uplink = Some(Duration::from_secs(100_000));
+    let (outcome, effort) = bench.run(Command::Store {
+        record: record(b"one"),
+        expected: None,
+        keep: false,
+        enough: usize::MAX,
+    });
+    assert!(outcome.is_err(), "{outcome:?}");
+    assert!(effort.took < Duration::from_secs(400), "{effort:?}");
+    assert_eq!(bench.machine.table().len() as u64, CONTACTS);
+    assert!(bench.machine.table().contacts().all(|entry| entry.failures == 0));
+}
+
+#[test]
+fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
+    let mut bench = Bench::new();
+    let key = record(b"one").key();
+    for n in 1..=CONTACTS {
+        bench.dead.insert(contact(n).id);
+    }
+    // The only one that lives holds the value, and is slower than anything that was seen before.
+    let holder = nearest(key)[K / 2];
+    bench.dead.remove(&holder);
+    bench.disks.insert(holder, Duration::from_millis(1_500));
+    let (kind, read) = (Kind::Immutable, Read::First);
+    let (outcome, effort) = bench.run(Command::FindValue { key, kind, read });
+    assert!(
+        matches!(&outcome, Ok(Outcome::Found { records, .. }) if records.len() == 1),
+        "{outcome:?} {effort:?}"
+    );
+}
+
+#[test]
+fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
+    let mut bench = Bench::new();
+    let target = record(b"one").key();
+    let ids = nearest(target);
+    bench.dead.extend([ids[0], ids[5]]);
+    let (outcome, effort) = bench.run(Command::FindNode { target });
+    let Ok(Outcome::Closest(closest)) = outcome else {
+        panic!("{outcome:?}")
+    };
+    let living = ids.iter().filter(|id| !bench.dead.contains(id)).take(K);
+    assert!(
+        living.eq(closest.iter().map(|contact| &contact.id)),
+        "{closest:?}"
+    );
+    let timeouts = Config::default().tuning.timeouts;
+    assert!(effort.took < timeouts.initial / 2, "{:?}", effort.took);
+}

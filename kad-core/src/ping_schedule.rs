@@ -1,0 +1,118 @@
+//! When idle contacts of the routing table are PINGed.
+//!
+//! A contact that has not answered for [`Config::refresh`](crate::Config::refresh) has been PINGed by then. Each
+//! response postpones that, so a node with traffic sends few of these PINGs.
+//!
+//! - A contact is due when it was idle for the interval less a sixty-fourth, which is left for a second attempt.
+//! - Contacts are PINGed in *rounds* of at most [`ROUND`], those that were idle for longest first, with a pause between
+//!   two rounds. So there are no bursts, even if all contacts answered in the same minute, as for a node that has just
+//!   joined.
+//! - Full rounds for all contacts take half of the idle time. Each round has as few contacts as possible such that full
+//!   later rounds reach all others in time. So most contacts are PINGed when they are due, and those that are due at
+//!   the same time some rounds before.
+//!
+//! Each contact is PINGed once, and then answers, fails and is tried again at once, or is gone. One that does none of
+//! these, because this node could not send, is PINGed again outside of the rounds (`kademlia/upkeep.rs`).
+
+use crate::{Duration, Instant};
+
+/// Contacts that are PINGed at once.
+pub(crate) const ROUND: usize = 8;
+
+/// The least number of rounds in half of the idle time. The pause is the same for all tables of up to 512 contacts,
+/// which is more than a table with buckets of 20 has in a network of a million nodes.
+const ROUNDS: usize = 64;
+
+/// The next round, and which contacts the last ones have PINGed.
+#[derive(Debug)]
+pub(crate) struct PingSchedule {
+    next: Instant,
+    /// Contacts that last answered before this time were PINGed.
+    unasked: Instant,
+    /// The most contacts so far. It never falls, or rounds that were postponed could not all take place in time.
+    most: u32,
+}
+
+impl PingSchedule {
+    pub(crate) fn new(refresh: Duration, now: Instant) -> Self {
+        Self {
+            next: later(now, span(refresh) / 2),
+            unasked: Instant::ZERO,
+            most: 0,
+        }
+    }
+
+    /// When the next round may be due.
+    pub(crate) const fn next(&self) -> Instant {
+        self.next
+    }
+
+    /// Contacts that last answered at this time or later were not PINGed yet.
+    pub(crate) const fn unasked(&self) -> Instant {
+        self.unasked
+    }
+
+    /// The number of contacts to PING now, at most [`ROUND`]: the first of `heard`, which has the last responses of the
+    /// contacts that were not PINGed yet, ascending. `contacts` is the size of the table.
+    pub(crate) fn plan(
+        &mut self,
+        refresh: Duration,
+        now: Instant,
+        contacts: usize,
+        heard: &[Instant],
+    ) -> usize {
+        self.most = self.most.max(u32::try_from(contacts).unwrap_or(u32::MAX));
+        let (span, pace) = (span(refresh), self.pace(refresh));
+        let (mut count, mut latest) = (0, now + span / 2);
+        for (place, &heard) in heard.iter().enumerate() {
+            let due = heard + span;
+            let rounds_before = u32::try_from(place / ROUND).unwrap_or(u32::MAX);
+            latest = latest.min(before(due, pace.saturating_mul(rounds_before)));
+            let rounds_left = due.since(now).as_micros() / pace.as_micros().max(1);
+            let asked_later =
+                usize::try_from(rounds_left).map_or(usize::MAX, |left| left.saturating_mul(ROUND));
+            count = count.max((place + 1).saturating_sub(asked_later));
+        }
+        // More only if this comes too late: the machine has slept.
+        count = count.min(ROUND);
+        let Some(last) = count.checked_sub(1) else {
+            self.next = later(now, latest.since(now));
+            return 0;
+        };
+        self.next = later(now, pace);
+        // Some contacts with the same last response may be left.
+        self.unasked = match heard.get(count) {
+            Some(&next) if next == heard[last] => next,
+            _ => later(heard[last], Duration::ZERO),
+        };
+        count
+    }
+
+    /// The pause between two rounds.
+    fn pace(&self, refresh: Duration) -> Duration {
+        let rounds = (self.most as usize).div_ceil(ROUND).max(ROUNDS);
+        whole(span(refresh) / 2 / u32::try_from(rounds).unwrap_or(u32::MAX))
+    }
+}
+
+/// How long a contact may be idle.
+fn span(refresh: Duration) -> Duration {
+    whole(refresh - refresh / 64)
+}
+
+/// In whole microseconds, as instants are, or a round could be lost.
+fn whole(span: Duration) -> Duration {
+    Duration::from_micros(u64::try_from(span.as_micros()).unwrap_or(u64::MAX))
+}
+
+fn before(at: Instant, span: Duration) -> Instant {
+    Instant::ZERO + at.since(Instant::ZERO + span)
+}
+
+/// A time after `now`, even if the interval is zero.
+fn later(now: Instant, pause: Duration) -> Instant {
+    now + pause.max(Duration::from_micros(1))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,238 @@
+//! Stores that refuse what is moved into them.
+
+use alloc::vec;
+
+use super::*;
+use crate::{NetworkId, Parameters, Prefix, Rules, UnixTime};
+
+const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);
+const NEXT: Contact<u32> = Contact::new(NodeId::from_limbs([2, 0, 0, 0]), 2);
+
+/// The given number of records, in the order of their keys.
+fn records(count: u64) -> Vec<Record> {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let record = |n: u64| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value");
+    let mut records: Vec<_> = (0..count).map(record).collect();
+    records.sort_unstable_by_key(Record::key);
+    records
+}
+
+fn marks(records: &[Record]) -> Vec<u128> {
+    let mut marks: Vec<_> = records.iter().map(|record| record.as_raw().mark()).collect();
+    marks.sort_unstable();
+    marks
+}
+
+fn sum(records: &[Record]) -> Fingerprint {
+    Fingerprint::of(
+        records
+            .iter()
+            .map(|record| (record.key().to_limbs()[0], record.as_raw().mark())),
+    )
+}
+
+/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `judge`.
+/// Returns the number of records requested from each peer.
+fn drawn(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
+    let visits = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
+    let mut task = AntiEntropy::new(Direction::Pull, vec![visits.to_vec()], true);
+    let (mut fetched, mut put) = ([0, 0], 0);
+    loop {
+        match task.next(None, true) {
+            QueryAction::Store(StoreOp::Summarize { .. }) => {
+                task.on_store(StoreReply::Summaries(vec![Fingerprint::default()]));
+            }
+            QueryAction::Store(StoreOp::Missing { marks, .. }) => task.on_store(StoreReply::Missing(marks)),
+            QueryAction::Ask(peer, Request::Compare { .. }) => {
+                task.on_compared(peer.id, vec![Difference::Listed(marks(all))]);
+            }
+            QueryAction::Ask(peer, Request::Fetch { marks, .. }) => {
+                fetched[peer.address as usize - 1] += marks.len();
+                let given = all
+                    .iter()
+                    .filter(|record| marks.contains(&record.as_raw().mark()));
+                put = marks.len();
+                task.on_fetched(peer.id, given.cloned().collect());
+            }
+            QueryAction::PutOthers { .. } => task.on_store(StoreReply::Put((0..put).map(&judge).collect())),
+            QueryAction::Finish => return fetched,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_full_store_fetches_one_page_from_each_and_no_more() {
+    let all = records(300);
+    assert_eq!(drawn(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
+    // One that has room for most, or has had it all, goes on.
+    let mostly = |place| match place % 3 {
+        0 => Verdict::Full,
+        _ => Verdict::Stored,
+    };
+    assert_eq!(drawn(&all, mostly), [300; 2]);
+    assert_eq!(drawn(&all, |_| Verdict::Unchanged), [300; 2]);
+}
+
+/// Hands these to a peer that judges them one by one and tells of what it has taken. Tells how often each record was
+/// offered, and how many comparisons it took.
+fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
+    let visits = vec![(LEFT, vec![Prefix::ALL.into()])];
+    let mut task = AntiEntropy::new(Direction::Push, vec![visits], true);
+    let (mut offered, mut taken, mut compared) = (vec![0; all.len()], Vec::new(), 0);
+    loop {
+        match task.next(None, true) {
+            QueryAction::Store(StoreOp::Summarize { segments }) => {
+                assert_eq!(segments, [Prefix::ALL.into()]);
+                task.on_store(StoreReply::Summaries(vec![sum(all)]));
+            }
+            QueryAction::Ask(peer, Request::Compare { .. }) => {
+                compared += 1;
+                let mut told = marks(&taken);
+                told.truncate(MAX_LISTED);
+                task.on_compared(peer.id, vec![Difference::Listed(told)]);
+            }
+            // Like a real store, scans a limited number of records from the start of a part and lists them page by
+            // page.
+            QueryAction::Store(StoreOp::Fetch { marks, listed, .. }) => {
+                assert!(!listed && marks.is_sorted() && marks.len() < 2 * MAX_LISTED + MAX_RECORDS);
+                let known = |record: &&Record| marks.binary_search(&record.as_raw().mark()).is_ok();
+                let seen = all.iter().take(MAX_LISTED);
+                let mut records: Vec<_> = seen.filter(|record| !known(record)).cloned().collect();
+                let more = records.len() > MAX_RECORDS;
+                records.truncate(MAX_RECORDS);
+                task.on_store(StoreReply::Fetched { records, more });
+            }
+            QueryAction::Ask(peer, Request::Store { entries }) => {
+                let mut verdicts = Vec::new();
+                for entry in entries {
+                    let record = entry.record.expect("a fair record");
+                    let place = all
+                        .iter()
+                        .position(|other| *other == record)
+                        .expect("one of them");
+                    offered[place] += 1;
+                    verdicts.push(match accepts(place) {
+                        true => Verdict::Stored,
+                        false => Verdict::Full,
+                    });
+                    taken.extend(accepts(place).then_some(record));
+                }
+                task.on_verdicts(peer.id, &verdicts);
+            }
+            QueryAction::Finish => {
+                assert_eq!(task.moved(), taken.len() as u64);
+                return (offered, compared);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_handover_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
+    let all = records(300);
+    for first in [0, 1, 63, 64, 65, 200, 300] {
+        let (offered, compared) = handed(&all, |place| place >= first);
+        assert_eq!((offered, compared), (vec![1; 300], 1), "{first} are refused");
+    }
+    let (offered, _) = handed(&all, |place| place % 2 == 0);
+    assert_eq!(offered, [1; 300]);
+}
+
+#[test]
+fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took_some() {
+    let all = records(MAX_LISTED as u64 + 50);
+    let (offered, compared) = handed(&all, |_| true);
+    assert_eq!(compared, 2);
+    assert!(offered[..MAX_LISTED].iter().all(|&times| times == 1));
+    assert_eq!(handed(&all, |_| false).1, 1);
+}
+
+#[test]
+fn peers_that_bring_nothing_are_left_and_the_next_ones_are_visited_whatever_they_answer() {
+    /// An honest peer behind six that say for ever that all parts differ, a second after each question.
+    const HONEST: u32 = 7;
+    let all = records(30);
+    let round = |n: u32| {
+        let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
+        vec![(peer, vec![Prefix::ALL.into()])]
+    };
+    let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), true)
+        .or_else((4..=HONEST).map(round).collect());
+    let different = Fingerprint {
+        count: 100,
+        ..sum(&all)
+    };
+    for second in 0..30 {
+        task.drop_idle(Instant::ZERO + Duration::from_secs(second));
+        let mut asked = Vec::new();
+        loop {
+            match task.next(None, true) {
+                QueryAction::Store(StoreOp::Summarize { segments }) => {
+                    let nothing = vec![Fingerprint::default(); segments.len()];
+                    task.on_store(StoreReply::Summaries(nothing));
+                }
+                QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                    task.on_store(StoreReply::Missing(marks));
+                }
+                QueryAction::Ask(peer, Request::Compare { .. }) if peer.address == HONEST => {
+                    task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
+                }
+                QueryAction::Ask(peer, Request::Fetch { .. }) => task.on_fetched(peer.id, all.clone()),
+                QueryAction::PutOthers { entries, .. } => {
+                    task.on_store(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
+                }
+                QueryAction::Ask(peer, Request::Compare { parts }) => asked.push((peer.id, parts.len())),
+                QueryAction::Wait => break,
+                QueryAction::Finish => {
+                    assert_eq!(task.moved(), 30);
+                    return;
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        for (id, parts) in asked {
+            let differences = [different; crate::summary::PARTS];
+            task.on_compared(id, vec![Difference::Parts(differences.into()); parts]);
+        }
+    }
+    panic!("{} records after 30 s", task.moved());
+}
+
+#[test]
+fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
+    let own = sum(&records(30));
+    let round = |n: u32| {
+        let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
+        vec![(peer, vec![Prefix::ALL.into()])]
+    };
+    // The first of three peers that has the same records, if any.
+    for (same, expected) in [(1, vec![1]), (2, vec![1, 2]), (4, vec![1, 2, 3])] {
+        let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), false);
+        let mut asked = Vec::new();
+        loop {
+            match task.next(None, true) {
+                QueryAction::Store(StoreOp::Summarize { .. }) => {
+                    task.on_store(StoreReply::Summaries(vec![own]));
+                }
+                QueryAction::Ask(peer, Request::Compare { .. }) => {
+                    // It waits for the answer before it asks another one.
+                    assert!(matches!(task.next(None, true), QueryAction::Wait));
+                    asked.push(peer.address);
+                    if peer.address == same {
+                        task.on_compared(peer.id, vec![Difference::Same]);
+                    } else {
+                        task.on_failure(peer.id);
+                    }
+                }
+                QueryAction::Finish => break,
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(asked, expected);
+        assert_eq!(task.is_useful(), same < 4);
+    }
+}

@@ -1,0 +1,40 @@
+//! Finds the peers that delay a query which moves many records.
+
+use alloc::collections::VecDeque;
+
+use crate::{Duration, Instant};
+
+/// Responses that are remembered.
+const MAX_PACE: usize = 32;
+
+/// Responses to later requests that show how long a peer may take.
+const ENOUGH_RESPONSES: usize = 8;
+
+/// A peer is slow if it takes 10 times as long as the others.
+const SLOW: u32 = 10;
+
+/// No peer is slow before this time: its disk may have been busy.
+const NOT_SLOW: Duration = Duration::from_secs(1);
+
+/// How long peers took lately to take or give records: when each request was sent, and its response time.
+#[derive(Debug, Default)]
+pub(crate) struct Pace(VecDeque<(Instant, Duration)>);
+
+impl Pace {
+    pub(super) fn add(&mut self, sent: Instant, took: Duration) {
+        if self.0.len() >= MAX_PACE {
+            self.0.pop_front();
+        }
+        self.0.push_back((sent, took));
+    }
+
+    /// Whether a peer that was asked at `sent` and has not answered yet is slow. Only later requests are compared,
+    /// because all of them wait for the same uplink.
+    pub(super) fn is_slow(&self, sent: Instant, now: Instant) -> bool {
+        let later = self.0.iter().filter(|(other, _)| *other >= sent);
+        let later = later.map(|&(_, took)| took);
+        let (count, sum) = later.fold((0, Duration::ZERO), |(count, sum), took| (count + 1, sum + took));
+        let age = now.since(sent);
+        count >= ENOUGH_RESPONSES && age >= NOT_SLOW && age >= SLOW * sum / count as u32
+    }
+}

@@ -1,0 +1,424 @@
+//! Placement: which nodes of a region store which records, in as few STOREs as possible.
+//!
+//! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the k
+//! nearest of the nodes that the lookup found, and each node is sent its records, one STORE at a time. If a node fails
+//! or refuses a record as not near, the next nearest takes its place. `replicas.rs` decides what a node is sent.
+
+use alloc::vec::Vec;
+
+use super::replicas::{self, Next, Replicas};
+use super::{NextRepublish, Region};
+use crate::lookup::{A_FEW, Lookup};
+use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::{
+    Address, Contact, Key, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict,
+};
+
+/// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
+const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
+
+/// Failed nodes of earlier regions, which get no further records: a late response must not count for another STORE.
+/// Beyond, the first is dropped. Twice as many as requests can be abandoned at a time.
+const MAX_GONE: usize = 256;
+
+/// Parameters for the placement of records.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlacementPolicy {
+    pub(crate) k: usize,
+    /// This node's id, if this node stores for others.
+    pub(crate) me: Option<NodeId>,
+    /// The estimated size of the network, to detect Sybil clusters.
+    pub(crate) population: Option<NetworkSize>,
+    /// No further STORE is sent while this number of bytes is in flight to the nodes of a region, because they fill the
+    /// queue of a slow uplink and delay everything else.
+    pub(crate) bytes_in_flight: usize,
+    /// Immutable records of at least this size are offered before they are sent.
+    pub(crate) offered_from: usize,
+    /// Replies from the k nearest without which a record is soon published once more.
+    pub(crate) enough: usize,
+}
+
+/// Records, and the nodes of the current region to which they are assigned.
+#[derive(Debug)]
+pub(super) struct RegionPlacement<A> {
+    policy: PlacementPolicy,
+    /// The prefix of the keys whose k nearest nodes are known.
+    known: Prefix,
+    nodes: Vec<Place<A>>,
+    records: Vec<PlacedRecord<A>>,
+}
+
+/// A node and its records.
+#[derive(Debug)]
+struct Place<A> {
+    contact: Contact<A>,
+    /// Records that were not sent yet.
+    waiting: Vec<usize>,
+    /// Records of the STORE or OFFER that it has not answered yet.
+    sent: Option<Vec<usize>>,
+    /// Whether it has answered a STORE of this page.
+    has_answered: bool,
+    is_gone: bool,
+}
+
+/// A record and its replicas.
+#[derive(Debug)]
+pub(super) struct PlacedRecord<A> {
+    pub(super) record: Record,
+    pub(super) progress: Progress,
+    pub(super) replicas: Replicas<A>,
+    /// The number of other nodes that should store it; 1 if no node is known, so that the record counts as not stored.
+    wanted: usize,
+    /// Whether this node is one of the k nearest.
+    pub(super) is_ours: bool,
+    /// The verdict of this node's store.
+    pub(super) stored: Option<Verdict>,
+}
+
+/// What was done with a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Progress {
+    /// Its region was not looked up yet.
+    Open,
+    /// It is assigned to its nodes.
+    Placed,
+    /// This node's store has noted when it is due next.
+    Noted,
+    /// It needs a lookup of its own: its nearest nodes look like a Sybil cluster, or were not found.
+    Alone,
+}
+
+impl<A> Place<A> {
+    const fn new(contact: Contact<A>) -> Self {
+        Self {
+            contact,
+            waiting: Vec::new(),
+            sent: None,
+            has_answered: false,
+            is_gone: false,
+        }
+    }
+
+    /// Forgets its records.
+    fn reset(&mut self) {
+        self.waiting.clear();
+        self.sent = None;
+        self.has_answered = false;
+    }
+}
+
+impl<A: Address> PlacedRecord<A> {
+    /// Whether this node's store has acknowledged it.
+    pub(super) fn is_stored(&self) -> bool {
+        self.stored.is_some_and(|verdict| verdict.is_acknowledgement())
+    }
+
+    /// Whether all of its nodes have replied or failed, and its next due time is not noted yet.
+    pub(super) fn is_settled(&self) -> bool {
+        self.progress == Progress::Placed && self.replicas.is_settled()
+    }
+
+    /// When to publish it again, if this node keeps it. `enough` acknowledgements are needed for k replicas, and fewer
+    /// in proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten
+    /// minutes.
+    pub(super) fn next_republish(&self, enough: usize) -> NextRepublish {
+        let enough = self.record.replicas().of(enough);
+        let lasting = |(_, verdict): &(&Contact<A>, Verdict)| {
+            verdict.is_acknowledgement() || !verdict.declines_key() && !is_temporary(verdict)
+        };
+        if self.is_outdated() || self.replicas.verdicts().filter(lasting).count() < enough.min(self.wanted) {
+            return NextRepublish::Retry;
+        }
+        match self.replicas.holders().next().is_none() && self.replicas.len() > 0 {
+            true => NextRepublish::Refused,
+            false => NextRepublish::Normal,
+        }
+    }
+
+    /// Whether most nodes that answered have a newer version. One alone may lie.
+    pub(super) fn is_outdated(&self) -> bool {
+        if self.record.kind() != Kind::Mutable {
+            return false;
+        }
+        let is_newer = |(_, verdict): &(&Contact<A>, Verdict)| matches!(verdict, Verdict::Stale { .. });
+        let newer = self.replicas.verdicts().filter(is_newer).count();
+        newer > self.replicas.holders().count()
+    }
+}
+
+impl<A: Address> RegionPlacement<A> {
+    pub(super) const fn new(policy: PlacementPolicy) -> Self {
+        Self {
+            policy,
+            known: Prefix::ALL,
+            nodes: Vec::new(),
+            records: Vec::new(),
+        }
+    }
+
+    /// Starts with the nodes of a region: the 2 k nearest to one of its points, which a lookup has found.
+    ///
+    /// If the network has grown, the region may have more nodes than expected. If even the farthest node found is in
+    /// the region, only the holders of the part up to that node are known.
+    pub(super) fn begin(&mut self, lookup: &Lookup<A>, region: Prefix) {
+        let found: Vec<Contact<A>> = lookup.results().collect();
+        let target = lookup.target();
+        let in_common = found
+            .last()
+            .map_or(0, |farthest| farthest.id.distance(target).leading_zeros());
+        let has_more = found.len() >= self.policy.k.saturating_mul(2) && in_common >= u32::from(region.len());
+        self.known = match has_more {
+            true => Prefix::new(
+                target.to_limbs()[0],
+                u8::try_from(in_common + 1).unwrap_or(u8::MAX),
+            ),
+            false => region,
+        };
+        self.nodes.retain(|node| node.is_gone);
+        self.nodes.drain(..self.nodes.len().saturating_sub(MAX_GONE));
+        self.nodes.iter_mut().for_each(Place::reset);
+        for contact in found {
+            if self.position(contact.id).is_none() {
+                self.nodes.push(Place::new(contact));
+            }
+        }
+    }
+
+    /// The prefix of the keys whose k nearest are among the nodes.
+    pub(super) const fn known(&self) -> Prefix {
+        self.known
+    }
+
+    /// Whether there is no node to store records at.
+    pub(super) fn has_no_nodes(&self) -> bool {
+        self.nodes.iter().all(|node| node.is_gone)
+    }
+
+    pub(super) fn records(&self) -> &[PlacedRecord<A>] {
+        &self.records
+    }
+
+    pub(super) fn record_mut(&mut self, place: usize) -> Option<&mut PlacedRecord<A>> {
+        self.records.get_mut(place)
+    }
+
+    /// Removes the records and keeps the nodes.
+    pub(super) fn clear(&mut self) {
+        self.records.clear();
+        self.nodes.iter_mut().for_each(Place::reset);
+    }
+
+    /// Adds a record, which is not assigned to nodes yet.
+    pub(super) fn add(&mut self, record: Record) {
+        self.records.push(PlacedRecord {
+            replicas: Replicas::new(&record, self.policy.offered_from),
+            record,
+            progress: Progress::Open,
+            wanted: 0,
+            is_ours: false,
+            stored: None,
+        });
+    }
+
+    /// Assigns the open records whose holders are known to the nodes nearest to them.
+    pub(super) fn assign_open(&mut self) {
+        let mut is_first = true;
+        for place in 0..self.records.len() {
+            if self.records[place].progress != Progress::Open {
+                continue;
+            }
+            if self.known.contains(self.records[place].record.key()) {
+                self.assign(place);
+            } else if is_first {
+                // The lookup went to the first record. If its holders are not known now, they never will be.
+                self.records[place].progress = Progress::Alone;
+            }
+            is_first = false;
+        }
+    }
+
+    /// Assigns a record to the nodes nearest to it, unless they are a Sybil cluster.
+    fn assign(&mut self, place: usize) {
+        let key = self.records[place].record.key();
+        let mut nearest: Vec<usize> = (0..self.nodes.len())
+            .filter(|&node| !self.nodes[node].is_gone)
+            .collect();
+        nearest.sort_unstable_by_key(|&node| self.distance(node, key));
+        nearest.truncate(self.policy.k);
+        let distances = nearest.iter().map(|&node| self.distance(node, key));
+        if Region::new(key, self.policy.k, self.policy.population).is_clustered(distances) {
+            self.records[place].progress = Progress::Alone;
+            return;
+        }
+        let replicas = self.records[place].record.replicas().of(self.policy.k);
+        nearest.truncate(replicas);
+        // If this node is one of the nearest, its replica counts.
+        let own = self.policy.me.map(|me| me.distance(key));
+        let farthest = nearest.last().map(|&node| self.distance(node, key));
+        let is_ours = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
+        let at_least = usize::from(nearest.is_empty());
+        nearest.truncate(replicas - usize::from(is_ours));
+        let held = &mut self.records[place];
+        held.progress = Progress::Placed;
+        held.is_ours = is_ours;
+        held.wanted = nearest.len().max(at_least);
+        for node in nearest {
+            self.nodes[node].waiting.push(place);
+            held.replicas.add(self.nodes[node].contact.clone());
+        }
+    }
+
+    /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
+    /// flight have [`PlacementPolicy::bytes_in_flight`] together.
+    pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
+        let is_ready = |node: &Place<A>| !node.is_gone && node.sent.is_none() && !node.waiting.is_empty();
+        let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
+        for node in 0..self.nodes.len() {
+            if is_ready(&self.nodes[node])
+                && let Some((places, request)) = self
+                    .offer_to(node)
+                    .or_else(|| may_store.then(|| self.store_at(node)).flatten())
+            {
+                let node = &mut self.nodes[node];
+                node.waiting.retain(|place| !places.contains(place));
+                node.sent = Some(places);
+                return Some((node.contact.clone(), request));
+            }
+        }
+        None
+    }
+
+    /// The OFFER that a node gets next.
+    fn offer_to(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
+        let Place { contact, waiting, .. } = &self.nodes[node];
+        let (mut places, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for &place in waiting {
+            let PlacedRecord { record, replicas, .. } = &mut self.records[place];
+            let next = replicas.next_for(contact.id);
+            let Next::Offer(holders) = &next else {
+                continue;
+            };
+            bytes += if holders.is_empty() {
+                0
+            } else {
+                record.as_bytes().len()
+            };
+            if entries.len() == MAX_RECORDS || bytes > MAX_OFFERED_BYTES {
+                break;
+            }
+            places.push(place);
+            entries.push(replicas::offer(record, holders.clone()));
+            replicas.on_sent(contact.id, &next);
+        }
+        (!places.is_empty()).then_some((places, Request::Offer { entries }))
+    }
+
+    /// The STORE that a node gets next.
+    fn store_at(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
+        let Place { contact, waiting, .. } = &self.nodes[node];
+        let (mut places, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for &place in waiting {
+            let PlacedRecord { record, replicas, .. } = &mut self.records[place];
+            if replicas.next_for(contact.id) != Next::Store {
+                continue;
+            }
+            bytes += record.as_bytes().len();
+            if entries.len() == MAX_RECORDS || bytes > MAX_RECORD_BYTES && !entries.is_empty() {
+                break;
+            }
+            places.push(place);
+            entries.push(record.clone().into());
+            replicas.on_sent(contact.id, &Next::Store);
+        }
+        (!places.is_empty()).then_some((places, Request::Store { entries }))
+    }
+
+    /// Bytes of the records in STOREs in flight.
+    fn bytes_in_flight(&self) -> usize {
+        let bytes = |held: &PlacedRecord<A>| held.replicas.stores_in_flight() * held.record.as_bytes().len();
+        self.records.iter().map(bytes).sum()
+    }
+
+    /// Whether at least half of the nodes that were sent records have answered. Fewer than four do not count.
+    pub(super) fn is_mostly_answered(&self) -> bool {
+        let count = |wanted: fn(&&Place<A>) -> bool| self.nodes.iter().filter(wanted).count();
+        let answered = count(|node| node.has_answered);
+        let silent = count(|node| node.sent.is_some() && !node.has_answered);
+        answered + silent < A_FEW || silent <= answered
+    }
+
+    /// A node has answered a STORE or OFFER, maybe after it was abandoned.
+    pub(super) fn on_verdicts(&mut self, id: NodeId, verdicts: &[Verdict]) {
+        let Some(node) = self.position(id) else { return };
+        let sent = self.nodes[node].sent.take();
+        self.nodes[node].has_answered = true;
+        for (place, verdict) in sent.into_iter().flatten().zip(verdicts) {
+            let held = self.records.get_mut(place);
+            if held.is_some_and(|held| !held.replicas.on_verdict(id, *verdict)) {
+                self.nodes[node].waiting.push(place);
+                continue;
+            }
+            // Another node has taken its place already if it was abandoned.
+            if verdict.declines_key()
+                && !self.nodes[node].is_gone
+                && !self.assign_to_next(place)
+                && let Some(held) = self.records.get_mut(place)
+            {
+                // There are no further nodes.
+                held.wanted = held.wanted.saturating_sub(1);
+            }
+        }
+    }
+
+    /// A node has failed: the next nearest nodes get the records that it did not store.
+    pub(super) fn on_failure(&mut self, id: NodeId) {
+        let Some(node) = self.position(id).filter(|&node| !self.nodes[node].is_gone) else {
+            return;
+        };
+        self.nodes[node].is_gone = true;
+        for held in &mut self.records {
+            held.replicas.on_failure(id);
+        }
+        let mut places = core::mem::take(&mut self.nodes[node].waiting);
+        places.extend(self.nodes[node].sent.iter().flatten());
+        for place in places {
+            self.assign_to_next(place);
+        }
+    }
+
+    /// Assigns a record to the next nearest node. False if there is none.
+    fn assign_to_next(&mut self, place: usize) -> bool {
+        let Some(held) = self.records.get(place) else {
+            return false;
+        };
+        let key = held.record.key();
+        let free = (0..self.nodes.len()).filter(|&other| {
+            !self.nodes[other].is_gone && !held.replicas.contains(self.nodes[other].contact.id)
+        });
+        let Some(next) = free.min_by_key(|&other| self.distance(other, key)) else {
+            return false;
+        };
+        self.nodes[next].waiting.push(place);
+        self.records[place].replicas.add(self.nodes[next].contact.clone());
+        true
+    }
+
+    fn position(&self, id: NodeId) -> Option<usize> {
+        self.nodes.iter().position(|node| node.contact.id == id)
+    }
+
+    fn distance(&self, node: usize, key: Key) -> crate::Distance {
+        self.nodes[node].contact.id.distance(key)
+    }
+}
+
+/// Whether a node that refuses a record for this reason may accept it in ten minutes.
+const fn is_temporary(verdict: &Verdict) -> bool {
+    matches!(
+        verdict,
+        Verdict::Failed | Verdict::RateLimited | Verdict::Refused(RecordError::FromTheFuture)
+    )
+}
+
+#[cfg(test)]
+mod tests;

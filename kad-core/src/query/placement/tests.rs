@@ -1,0 +1,293 @@
+//! Tests of which peer gets which record, and of the outcome.
+
+use alloc::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::lookup::{LookupConfig, Step};
+use crate::rng::Rng;
+use crate::{NetworkId, Parameters, Rules, UnixTime};
+
+const K: usize = 4;
+
+fn record(number: u64, bytes: usize) -> Record {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let mut value = alloc::vec![0; bytes.max(8)];
+    value[..8].copy_from_slice(&number.to_be_bytes());
+    Record::immutable(&value, end, &rules, now).expect("a small value")
+}
+
+fn placement(seed: u64, nodes: usize, me: bool) -> RegionPlacement<u32> {
+    let mut rng = Rng::new(seed);
+    let mut id = || NodeId::from_limbs([(); 4].map(|()| rng.next_u64()));
+    let policy = PlacementPolicy {
+        k: K,
+        me: me.then(&mut id),
+        population: None,
+        bytes_in_flight: usize::MAX,
+        offered_from: usize::MAX,
+        enough: K,
+    };
+    let contacts: Vec<_> = (0..nodes as u32).map(|n| Contact::new(id(), n)).collect();
+    let mut placement = RegionPlacement::new(policy);
+    placement.nodes = contacts.into_iter().map(Place::new).collect();
+    placement
+}
+
+/// Whether all nodes of all records have replied or failed.
+fn is_settled(placement: &RegionPlacement<u32>) -> bool {
+    placement.records().iter().all(PlacedRecord::is_settled)
+}
+
+/// The records of a STORE.
+fn records(request: Request) -> Vec<Record> {
+    let Request::Store { entries } = request else {
+        panic!("{request:?}");
+    };
+    entries
+        .into_iter()
+        .filter_map(|entry| entry.record.ok())
+        .collect()
+}
+
+proptest! {
+    #[test]
+    fn large_values_leave_once_however_many_replicas_they_get(
+        seed: u64,
+        nodes in 1_usize..12,
+        // Of each node: whether it is alive, whether it can fetch from others, and whether it only claims to store.
+        abilities in prop::collection::vec(
+            (prop::bool::weighted(0.8), prop::bool::weighted(0.8), prop::bool::weighted(0.1)),
+            12,
+        ),
+        // Of each record: the nodes that have it already, as bits.
+        held in prop::collection::vec(prop_oneof![Just(0_u16), any::<u16>()], 1..40),
+    ) {
+        let mut placement = placement(seed, nodes, false);
+        placement.policy.offered_from = 4096;
+        let mut holders = BTreeMap::new();
+        for (number, bits) in held.iter().enumerate() {
+            let record = record(number as u64, 5000);
+            let has = |node: &u32| bits >> node & 1 == 1 && abilities[*node as usize].0;
+            holders.insert(record.key(), (0..nodes as u32).filter(has).collect::<Vec<u32>>());
+            placement.add(record);
+        }
+        placement.assign_open();
+        let before = holders.clone();
+        let address_of: BTreeMap<NodeId, u32> =
+            placement.nodes.iter().map(|node| (node.contact.id, node.contact.address)).collect();
+        let (mut rng, mut in_flight) = (Rng::new(seed), Vec::new());
+        let mut stores: BTreeMap<Key, usize> = BTreeMap::new();
+        loop {
+            while let Some(sent) = placement.next() {
+                in_flight.push(sent);
+            }
+            if in_flight.is_empty() {
+                break;
+            }
+            let (contact, request) = in_flight.swap_remove(rng.next_u64() as usize % in_flight.len());
+            let (is_alive, fetches, lies) = abilities[contact.address as usize];
+            if !is_alive {
+                placement.on_failure(contact.id);
+                continue;
+            }
+            let verdicts: Vec<Verdict> = match request {
+                Request::Offer { entries } if lies => alloc::vec![Verdict::Unchanged; entries.len()],
+                Request::Offer { entries } => entries.iter().map(|offered| {
+                    let holders = holders.get_mut(&offered.key).expect("an offered record");
+                    let mut named = offered.holders.iter().map(|id| address_of[id]);
+                    let claims = |node: u32| holders.contains(&node) || abilities[node as usize].2;
+                    assert!(named.clone().all(claims), "only nodes that say that they hold it are named");
+                    if holders.contains(&contact.address) {
+                        return Verdict::Unchanged;
+                    }
+                    if !fetches || !named.any(|node| holders.contains(&node)) {
+                        return Verdict::Wanted;
+                    }
+                    holders.push(contact.address);
+                    Verdict::Stored
+                }).collect(),
+                store => records(store).into_iter().map(|record| {
+                    *stores.entry(record.key()).or_default() += 1;
+                    if !lies {
+                        holders.get_mut(&record.key()).expect("an offered record").push(contact.address);
+                    }
+                    Verdict::Stored
+                }).collect(),
+            };
+            placement.on_verdicts(contact.id, &verdicts);
+        }
+        prop_assert!(is_settled(&placement));
+        for held in placement.records() {
+            let (mut asked, _) = held.replicas.replies();
+            let key = held.record.key();
+            let living = (0..nodes).filter(|&node| abilities[node].0).count();
+            prop_assert_eq!(asked.len(), living.min(K));
+            let stores = stores.get(&key).copied().unwrap_or_default();
+            let replicas = asked.len();
+            asked.retain(|holder| !abilities[holder.address as usize].2);
+            prop_assert!(asked.iter().all(|holder| holders[&key].contains(&holder.address)), "it is really there");
+            let cannot_fetch = abilities[..nodes].iter().filter(|(is_alive, fetches, _)| *is_alive && !fetches);
+            // Where nodes lie, those that ask them in vain are sent the value.
+            prop_assert!(asked.len() < replicas || stores <= 1 + cannot_fetch.count(), "{stores}");
+            let all_had_it = asked.iter().all(|holder| before[&key].contains(&holder.address));
+            prop_assert!(!all_had_it || stores == 0, "renewed without bytes");
+        }
+    }
+
+    #[test]
+    fn the_nearest_that_live_get_each_record_once_in_stores_that_are_small_enough(
+        seed: u64,
+        nodes in 0_usize..12,
+        me: bool,
+        dead in prop::collection::vec(any::<bool>(), 12),
+        sizes in prop::collection::vec(prop_oneof![1_usize..100, 20_000_usize..60_000], 1..100),
+    ) {
+        let mut placement = placement(seed, nodes, me);
+        for (number, size) in sizes.iter().enumerate() {
+            placement.add(record(number as u64, *size));
+        }
+        placement.assign_open();
+        let mut got: BTreeMap<u32, Vec<Record>> = BTreeMap::new();
+        let mut stores = 0;
+        while let Some((contact, request)) = placement.next() {
+            stores += 1;
+            let records = records(request);
+            let bytes: usize = records.iter().map(|record| record.as_bytes().len()).sum();
+            prop_assert!(!records.is_empty() && records.len() <= MAX_RECORDS);
+            prop_assert!(bytes <= MAX_RECORD_BYTES || records.len() == 1);
+            if dead[contact.address as usize] {
+                placement.on_failure(contact.id);
+            } else {
+                placement.on_verdicts(contact.id, &alloc::vec![Verdict::Stored; records.len()]);
+                got.entry(contact.address).or_default().extend(records);
+            }
+        }
+        prop_assert!(is_settled(&placement) && stores <= nodes * sizes.len());
+        let living: Vec<(u32, NodeId)> = placement.nodes.iter()
+            .map(|node| (node.contact.address, node.contact.id))
+            .filter(|(address, _)| !dead[*address as usize])
+            .collect();
+        for held in placement.records() {
+            let (asked, _) = held.replicas.replies();
+            let key = held.record.key();
+            let mut nearest = living.clone();
+            nearest.sort_by_key(|(_, id)| id.distance(key));
+            // Dead nodes that are nearer still count where it is asked whether this node is one of the k nearest.
+            nearest.truncate(held.wanted);
+            let mut wanted: Vec<u32> = nearest.iter().map(|(address, _)| *address).collect();
+            wanted.sort_unstable();
+            let mut holders: Vec<u32> = asked.iter().map(|holder| holder.address).collect();
+            holders.sort_unstable();
+            prop_assert_eq!(&holders, &wanted);
+            for (address, records) in &got {
+                let times = records.iter().filter(|record| **record == held.record).count();
+                prop_assert_eq!(times, usize::from(wanted.contains(address)));
+            }
+        }
+    }
+}
+
+#[test]
+fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is_known() {
+    let policy = PlacementPolicy {
+        k: K,
+        me: None,
+        population: None,
+        bytes_in_flight: usize::MAX,
+        offered_from: usize::MAX,
+        enough: K,
+    };
+    let id = |top: u64| NodeId::from_limbs([top << 56, 0, 0, 1]);
+    let known = |tops: &[u64], length| {
+        let seeds = tops.iter().map(|&top| Contact::new(id(top), top as u32).into());
+        let config = LookupConfig::new(2 * K, 3, 1);
+        let mut lookup = Lookup::new(NodeId::default(), Key::from_limbs([0, 0, 0, 2]), config, seeds);
+        while let Step::Ask(contact) = lookup.next() {
+            lookup.on_response(&contact, core::iter::empty());
+        }
+        let mut placement = RegionPlacement::new(policy);
+        placement.begin(&lookup, Prefix::new(0, length));
+        placement.known().len()
+    };
+    let eight = [1, 2, 3, 4, 5, 6, 7, 8];
+    assert_eq!(
+        known(&eight, 3),
+        5,
+        "all eight begin with 0000, and some with 00001"
+    );
+    assert_eq!(known(&eight, 4), 5);
+    assert_eq!(
+        known(&eight, 5),
+        5,
+        "one lies outside, so those inside are all known"
+    );
+    assert_eq!(
+        known(&eight[..7], 3),
+        3,
+        "fewer than were looked for are all that there are"
+    );
+}
+
+#[test]
+fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
+    let mut placement = placement(1, 2, false);
+    (0..100).for_each(|number| placement.add(record(number, 8)));
+    placement.assign_open();
+    let (first, request) = placement.next().expect("two nodes");
+    let (second, _) = placement.next().expect("two nodes");
+    assert!(first.id != second.id && records(request).len() == MAX_RECORDS);
+    assert!(placement.next().is_none() && !is_settled(&placement));
+    placement.on_failure(first.id);
+    placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
+    let replies = |place: usize| placement.records()[place].replicas.replies();
+    assert_eq!(replies(0).0, [first]);
+    assert_eq!(replies(1).1, [(first, Verdict::Full)]);
+    placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
+    let (next, rest) = placement.next().expect("36 records are left");
+    assert_eq!((next.id, records(rest).len()), (second.id, 100 - MAX_RECORDS));
+}
+
+#[test]
+fn unknown_nodes_and_too_many_verdicts_change_nothing() {
+    let mut placement = placement(2, 1, false);
+    placement.add(record(1, 8));
+    placement.assign_open();
+    placement.on_failure(NodeId::default());
+    placement.on_verdicts(NodeId::default(), &[Verdict::Stored]);
+    let (node, _) = placement.next().expect("one node");
+    placement.on_verdicts(node.id, &[Verdict::Stored; 9]);
+    placement.on_verdicts(node.id, &[Verdict::Full]);
+    assert_eq!(placement.records()[0].replicas.holders().count(), 1);
+}
+
+#[test]
+fn a_limited_number_of_failed_nodes_get_no_records_of_further_regions() {
+    let mut placement = placement(3, 0, false);
+    let lookup = |ids: core::ops::Range<u64>| {
+        let seeds = ids.map(|id| Contact::new(NodeId::from_limbs([id, 0, 0, 0]), 0).into());
+        let mut lookup = Lookup::new(
+            NodeId::default(),
+            Key::default(),
+            LookupConfig::new(2 * K, 8, 1),
+            seeds,
+        );
+        while let Step::Ask(contact) = lookup.next() {
+            lookup.on_response(&contact, core::iter::empty());
+        }
+        lookup
+    };
+    for first in (1..400).step_by(8) {
+        placement.begin(&lookup(first..first + 8), Prefix::ALL);
+        assert_eq!(placement.nodes.iter().filter(|node| !node.is_gone).count(), 8);
+        (first..first + 8).for_each(|id| placement.on_failure(NodeId::from_limbs([id, 0, 0, 0])));
+        assert!(placement.nodes.len() <= MAX_GONE + 8);
+    }
+    placement.begin(&lookup(385..401), Prefix::ALL);
+    assert!(placement.has_no_nodes(), "they failed lately");
+    placement.begin(&lookup(1..9), Prefix::ALL);
+    assert!(!placement.has_no_nodes(), "they are forgotten");
+}

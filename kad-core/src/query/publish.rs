@@ -1,0 +1,481 @@
+//! Publishes many records, region by region: those that the application gives, and the node's own ones when they are
+//! due.
+//!
+//! A node with a hundred thousand keys cannot look up each of them every day. But keys with a common prefix have the
+//! same holders. So the key space is divided into *regions* with k/2 to k nodes each. One lookup of a random point
+//! finds the 2 k nodes around it, which include the k nearest to nearly every key of the region. Each of them gets its
+//! records in as few STOREs as possible (`placement.rs`).
+//!
+//! ```text
+//!   look up a region ─► assign its records to the nearest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
+//!        ▲                  ▲                       note for each finished record when it is due next ─────────┤
+//!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
+//! ```
+//!
+//! The application gives records of one or more regions. Due records are those of one region, read page by page from
+//! this node's store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
+//! noted in the store, so that no record is sent twice if the query ends early.
+
+use alloc::vec::Vec;
+
+use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
+use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use crate::lookup::{Lookup, Step};
+use crate::message::MAX_RECORDS;
+use crate::{
+    Address, Contact, Due, DueRecord, Duration, Key, NodeId, Outcome, Placement, Prefix, Record, Response,
+    Slot, StoreOp, StoreReply, UnixTime, Verdict,
+};
+
+/// Signed records of one region that are reported to the application as expiring; further ones are next time.
+const MAX_ENDING: usize = 64;
+
+/// Records of one region of which holders have newer versions than this node; further ones are found next time.
+const MAX_OUTDATED: usize = 64;
+
+/// Bytes of the records of a page, which is in memory until its holders have answered. Sent once, they take a second
+/// over an uplink of 10 Mbit/s.
+const MAX_PAGE_BYTES: usize = 1 << 20;
+
+/// Pages that are stored at the nodes that one lookup has found: up to 16 MiB, which take 14 seconds over an uplink of
+/// 10 Mbit/s. Then the region is looked up again, because it may have new nodes.
+const MAX_PAGES: usize = 16;
+
+/// Many records on the way to their holders.
+#[derive(Debug)]
+pub(crate) struct Publish<A> {
+    origin: Origin,
+    /// The current region.
+    region: Prefix,
+    state: State,
+    enough: usize,
+    placement: RegionPlacement<A>,
+    /// Indexes of the records that this node's store is writing.
+    storing: Vec<usize>,
+}
+
+/// Where the records come from.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a node has a few of these queries at a time"
+)]
+enum Origin {
+    /// The application gives them. With `keep` this node keeps them as its own.
+    Application { keep: bool },
+    /// This node's store has them.
+    Due(Republish),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// This node's store keeps the records of the application. They are due again soon, until enough nodes have
+    /// accepted them, even if the query ends early.
+    Keeping,
+    LookingUp,
+    /// This node's store is to be asked for a page.
+    Loading,
+    Reading,
+    Sending,
+    Over,
+}
+
+/// Selects due records of a region.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DueRegion {
+    pub(crate) prefix: Prefix,
+    /// Records that are due until then are published, so that those of a region stay together.
+    pub(crate) by: UnixTime,
+    /// As are those that are due from then on: see [`Due::or_from`].
+    pub(crate) or_from: UnixTime,
+    pub(crate) now: UnixTime,
+}
+
+/// What is known of a region that is being republished.
+#[derive(Debug)]
+pub(crate) struct Republish {
+    about: DueRegion,
+    /// The last record that was read.
+    read: Option<Slot>,
+    /// Pages that were read.
+    pages: usize,
+    /// Records that need a lookup of their own.
+    pub(crate) alone: Vec<Record>,
+    /// Signed records that expire before they are due again and that only their owner can renew, at most
+    /// [`MAX_ENDING`].
+    pub(crate) ending: Vec<Record>,
+    /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
+    pub(crate) outdated: Vec<Key>,
+    /// Whether this node's store failed to note due times, so that published records are still due.
+    pub(crate) is_refused: bool,
+    /// Records that were published and noted.
+    pub(crate) records: u64,
+    /// The longest delay after a due time.
+    pub(crate) late_by: Duration,
+}
+
+/// When a record is published next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NextRepublish {
+    /// After the interval, or half of its lifetime.
+    Normal,
+    /// It is signed and was not renewed: after half of the remaining lifetime, but not ever more often.
+    Expiring,
+    /// All nodes refuse it permanently: after a part of the interval.
+    Refused,
+    /// Too few nodes have accepted it, and others may soon.
+    Retry,
+}
+
+impl Republish {
+    /// Whether a signed record has less than its original lifetime left, because its owner did not renew it. One with a
+    /// longer lifetime than others need not be signed each time.
+    fn is_ending(&self, record: &Record) -> bool {
+        record.issued().is_some_and(|issued| {
+            let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
+            record.expiry() < self.about.now + lifetime.min(crate::RENEWED_LIFETIME)
+        })
+    }
+}
+
+impl<A: Address> Publish<A> {
+    /// Publishes records of the application, and first those of a region.
+    pub(crate) fn given(region: Prefix, records: Vec<Record>, keep: bool, policy: PlacementPolicy) -> Self {
+        let state = match keep {
+            true => State::Keeping,
+            false => State::LookingUp,
+        };
+        let mut task = Self::new(Origin::Application { keep }, region, state, policy);
+        records.into_iter().for_each(|record| task.placement.add(record));
+        task
+    }
+
+    /// Publishes the due records of a region again.
+    pub(crate) fn due(about: DueRegion, policy: PlacementPolicy) -> Self {
+        let republish = Republish {
+            about,
+            read: None,
+            pages: 0,
+            alone: Vec::new(),
+            ending: Vec::new(),
+            outdated: Vec::new(),
+            is_refused: false,
+            records: 0,
+            late_by: Duration::ZERO,
+        };
+        Self::new(Origin::Due(republish), about.prefix, State::LookingUp, policy)
+    }
+
+    const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
+        Self {
+            origin,
+            region,
+            state,
+            enough: policy.enough,
+            placement: RegionPlacement::new(policy),
+            storing: Vec::new(),
+        }
+    }
+
+    /// The lookup of the next region begins.
+    pub(crate) const fn begin(&mut self, region: Prefix) {
+        self.region = region;
+    }
+
+    /// Whether it stores a record with this key as one of this node, now or in some minutes.
+    pub(crate) fn republishes(&self, key: Key) -> bool {
+        match &self.origin {
+            Origin::Due(_) => self.region.contains(key),
+            Origin::Application { keep } => {
+                let mut records = self.placement.records().iter();
+                *keep && records.any(|held| held.record.key() == key)
+            }
+        }
+    }
+
+    /// The result for a region of due records.
+    pub(crate) const fn republished(&self) -> Option<&Republish> {
+        match &self.origin {
+            Origin::Due(republish) => Some(republish),
+            Origin::Application { .. } => None,
+        }
+    }
+
+    /// Writes some records to this node's store, which then notes when they are due next.
+    fn store(&mut self, places: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
+        let records = self.placement.records();
+        let entries = places.iter().map(|&place| records[place].record.clone().into());
+        let entries = entries.collect();
+        self.storing = places;
+        match self.origin {
+            Origin::Application { keep: false } => QueryAction::PutOthers { entries, from: None },
+            Origin::Application { keep: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
+        }
+    }
+
+    /// Whether this node's store has to note a record when all of its nodes have replied.
+    fn must_note(&self, held: &PlacedRecord<A>) -> bool {
+        match self.origin {
+            Origin::Application { keep: true } => held.is_stored(),
+            Origin::Application { keep: false } => held.is_ours,
+            Origin::Due(_) => true,
+        }
+    }
+
+    /// Notes finished records in this node's store: together those that are due at the same time.
+    fn note_settled(&mut self) -> Option<QueryAction<A>> {
+        if !self.storing.is_empty() {
+            return None;
+        }
+        let records = self.placement.records().iter().enumerate();
+        let settled = records.filter(|(_, held)| held.is_settled() && self.must_note(held));
+        let mut settled = settled
+            .map(|(place, held)| (place, self.next_republish(held)))
+            .peekable();
+        let when = settled.peek()?.1;
+        let same = settled.filter(|(_, other)| *other == when).take(MAX_RECORDS);
+        let places = same.map(|(place, _)| place).collect();
+        Some(self.store(places, when))
+    }
+
+    fn next_republish(&self, held: &PlacedRecord<A>) -> NextRepublish {
+        match (held.next_republish(self.enough), &self.origin) {
+            (NextRepublish::Normal, Origin::Due(due)) if due.is_ending(&held.record) => {
+                NextRepublish::Expiring
+            }
+            (when, _) => when,
+        }
+    }
+
+    /// Whether all records of the region or page have reached their nodes and are noted.
+    fn is_complete(&self) -> bool {
+        let is_complete = |held: &PlacedRecord<A>| match held.progress {
+            Progress::Placed => held.is_settled() && !self.must_note(held),
+            Progress::Open | Progress::Noted | Progress::Alone => true,
+        };
+        self.storing.is_empty() && self.placement.records().iter().all(is_complete)
+    }
+
+    /// All records of the region or page are stored: continues with the next one.
+    fn complete(&mut self) -> Option<QueryAction<A>> {
+        let records = self.placement.records();
+        match &mut self.origin {
+            Origin::Application { .. } => {
+                let open = records.iter().find(|held| held.progress == Progress::Open);
+                let key = open.map(|held| held.record.key());
+                self.state = match key {
+                    Some(_) => State::LookingUp,
+                    None => State::Over,
+                };
+                key.map(QueryAction::FindRegion)
+            }
+            Origin::Due(due) => {
+                let outdated = records.iter().filter(|held| held.is_outdated());
+                let room = MAX_OUTDATED - due.outdated.len();
+                due.outdated
+                    .extend(outdated.map(|held| held.record.key()).take(room));
+                self.placement.clear();
+                self.state = match due.pages < MAX_PAGES {
+                    true => State::Loading,
+                    false => State::Over,
+                };
+                None
+            }
+        }
+    }
+
+    /// Assigns a page of due records to their nodes.
+    fn on_page(&mut self, page: Vec<DueRecord>) {
+        let Origin::Due(republish) = &mut self.origin else {
+            return;
+        };
+        self.state = match page.is_empty() {
+            true => State::Over,
+            false => State::Sending,
+        };
+        let mut bytes = 0;
+        for DueRecord { record, due, .. } in page {
+            bytes += record.as_bytes().len();
+            if bytes > MAX_PAGE_BYTES {
+                // The first one always fits. The others are read again for the next page.
+                break;
+            }
+            republish.read = Some(record.slot());
+            let late_by = Duration::from_secs(republish.about.now.secs_since(due));
+            republish.late_by = republish.late_by.max(late_by);
+            self.placement.add(record);
+        }
+        self.placement.assign_open();
+        for held in self.placement.records() {
+            let record = &held.record;
+            if held.progress == Progress::Alone {
+                republish.alone.push(record.clone());
+            } else if republish.is_ending(record)
+                && !record.is_tombstone()
+                && republish.ending.len() < MAX_ENDING
+            {
+                republish.ending.push(record.clone());
+            }
+        }
+    }
+}
+
+impl<A: Address> QueryTask<A> for Publish<A> {
+    fn next(&mut self, mut lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
+        loop {
+            match self.state {
+                State::Keeping if !self.storing.is_empty() => return QueryAction::Wait,
+                State::Keeping => {
+                    let records = self.placement.records().iter().enumerate();
+                    let unasked = records.filter(|(_, held)| held.stored.is_none());
+                    let places: Vec<usize> = unasked.map(|(place, _)| place).take(MAX_RECORDS).collect();
+                    if !places.is_empty() {
+                        return self.store(places, NextRepublish::Retry);
+                    }
+                    self.state = State::LookingUp;
+                }
+                State::LookingUp => {
+                    let Some(lookup) = &mut lookup else {
+                        return QueryAction::Finish;
+                    };
+                    match lookup.next() {
+                        Step::Ask(contact) => return QueryAction::find_node(contact, lookup),
+                        Step::Wait => return QueryAction::Wait,
+                        Step::Done => self.placement.begin(lookup, self.region),
+                    }
+                    self.state = match self.origin {
+                        Origin::Application { .. } => State::Sending,
+                        Origin::Due(_) if self.placement.has_no_nodes() => State::Over,
+                        Origin::Due(_) => State::Loading,
+                    };
+                    self.placement.assign_open();
+                }
+                State::Loading => {
+                    let Origin::Due(due) = &mut self.origin else {
+                        return QueryAction::Finish;
+                    };
+                    self.state = State::Reading;
+                    due.pages += 1;
+                    return QueryAction::Store(StoreOp::Due(Due {
+                        // Due records of the rest of the region stay due, and follow next.
+                        within: self.placement.known(),
+                        after: due.read,
+                        by: due.about.by,
+                        or_from: due.about.or_from,
+                        limit: MAX_RECORDS,
+                        own: true,
+                    }));
+                }
+                State::Reading => return QueryAction::Wait,
+                State::Sending => {
+                    if let Some(action) = self.note_settled() {
+                        return action;
+                    }
+                    if let Some((contact, request)) = self.placement.next() {
+                        return QueryAction::Ask(contact, request);
+                    }
+                    if !self.is_complete() {
+                        return QueryAction::Wait;
+                    }
+                    if let Some(action) = self.complete() {
+                        return action;
+                    }
+                }
+                State::Over => return QueryAction::Finish,
+            }
+        }
+    }
+
+    fn on_response(
+        &mut self,
+        from: &Contact<A>,
+        response: Response<A>,
+        _: Duration,
+    ) -> Result<Learned<A>, InvalidResponse> {
+        match response {
+            Response::Stored { verdicts, .. } => {
+                self.placement.on_verdicts(from.id, &verdicts);
+                Ok(Vec::new().into())
+            }
+            Response::Nodes {
+                closer,
+                peer_record: None,
+            } => Ok(closer.into()),
+            _ => Err(InvalidResponse),
+        }
+    }
+
+    /// The peer gets no further records.
+    fn on_failure(&mut self, id: NodeId) -> bool {
+        self.placement.on_failure(id);
+        false
+    }
+
+    fn on_store(&mut self, reply: StoreReply) {
+        if self.state == State::Reading {
+            return self.on_page(match reply {
+                StoreReply::Due(page) => page,
+                _ => Vec::new(),
+            });
+        }
+        let storing = core::mem::take(&mut self.storing);
+        if let Origin::Due(due) = &mut self.origin {
+            if !reply.has_stored() {
+                (due.is_refused, self.state) = (true, State::Over);
+                return;
+            }
+            due.records += storing.len() as u64;
+        }
+        let verdicts = match reply {
+            StoreReply::Put(verdicts) => verdicts,
+            _ => Vec::new(),
+        };
+        let mut verdicts = verdicts.into_iter();
+        for place in storing {
+            let verdict = verdicts.next().unwrap_or(Verdict::Failed);
+            let Some(held) = self.placement.record_mut(place) else {
+                continue;
+            };
+            // A kept record stays kept, even if the store failed to note its next due time.
+            if !held.is_stored() {
+                held.stored = Some(verdict);
+            }
+            if held.progress == Progress::Placed {
+                held.progress = Progress::Noted;
+            }
+        }
+    }
+
+    fn is_mostly_answered(&self) -> bool {
+        self.placement.is_mostly_answered()
+    }
+
+    /// The result for each record of the application; `None` if no node has any.
+    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+        let Origin::Application { keep } = self.origin else {
+            return None;
+        };
+        let placement = |held: &PlacedRecord<A>| {
+            let (holders, refused) = held.replicas.replies();
+            Placement {
+                holders,
+                refused,
+                local: held.is_ours && held.is_stored(),
+                kept: held.stored.filter(|_| keep),
+                alone: matches!(held.progress, Progress::Open | Progress::Alone),
+            }
+        };
+        let placements: Vec<_> = self.placement.records().iter().map(placement).collect();
+        let is_known = |placement: &Placement<A>| {
+            placement.local || !placement.holders.is_empty() || !placement.refused.is_empty()
+        };
+        let is_alone = |held: &PlacedRecord<A>| held.progress == Progress::Alone;
+        let has_result = placements.is_empty()
+            || placements.iter().any(is_known)
+            || self.placement.records().iter().any(is_alone);
+        has_result.then_some(Outcome::StoredMany { placements })
+    }
+}
+
+#[cfg(test)]
+mod tests;

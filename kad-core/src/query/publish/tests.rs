@@ -1,0 +1,99 @@
+//! What becomes of many records whose holders are late, or not there.
+
+use alloc::vec;
+
+use super::*;
+use crate::lookup::LookupConfig;
+use crate::{NetworkId, Parameters, Request, Rules, UnixTime};
+
+const K: usize = 4;
+
+/// A record whose key begins with this bit.
+fn record(first_bit: u64) -> Record {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let any =
+        (0_u64..).map(|n| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value"));
+    let mut fits = any.filter(|record| record.key().to_limbs()[0] >> 63 == first_bit);
+    fits.next().expect("half of all do")
+}
+
+fn region(record: &Record) -> Prefix {
+    Prefix::new(record.key().to_limbs()[0], 1)
+}
+
+fn task(records: Vec<Record>, keep: bool) -> Publish<u32> {
+    let policy = PlacementPolicy {
+        k: K,
+        me: None,
+        population: None,
+        bytes_in_flight: usize::MAX,
+        offered_from: usize::MAX,
+        enough: K,
+    };
+    Publish::given(region(&records[0]), records, keep, policy)
+}
+
+fn node(n: u32) -> Contact<u32> {
+    Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n)
+}
+
+/// A lookup in which these nodes answer.
+fn walk(target: Key, nodes: u32) -> Lookup<u32> {
+    let seeds = (1..=nodes).map(|n| node(n).into());
+    let mut lookup = Lookup::new(NodeId::default(), target, LookupConfig::new(2 * K, 3, 1), seeds);
+    while let Step::Ask(contact) = lookup.next() {
+        lookup.on_response(&contact, core::iter::empty());
+    }
+    lookup
+}
+
+/// The peers that are sent a STORE, until nothing is left to send.
+fn sent(task: &mut Publish<u32>, mut lookup: Lookup<u32>) -> Vec<u32> {
+    let mut sent = Vec::new();
+    while let QueryAction::Ask(contact, Request::Store { .. }) = task.next(Some(&mut lookup), false) {
+        sent.push(contact.address);
+    }
+    sent.sort_unstable();
+    sent
+}
+
+/// A node has stored one record.
+fn stored(task: &mut Publish<u32>, n: u32) {
+    let (verdicts, closer) = (vec![Verdict::Stored], Vec::new());
+    let response = Response::Stored { verdicts, closer };
+    task.on_response(&node(n), response, Duration::ZERO)
+        .expect("it fits");
+}
+
+fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
+    match task.outcome(None, 0, Duration::ZERO) {
+        Some(Outcome::StoredMany { placements }) => placements,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_next() {
+    let records = vec![record(0), record(1)];
+    let mut task = task(records.clone(), false);
+    assert_eq!(sent(&mut task, walk(records[0].key(), 2)), [1, 2]);
+    stored(&mut task, 1);
+    task.on_failure(node(2).id);
+    let QueryAction::FindRegion(key) = task.next(None, true) else {
+        panic!("the other region is left");
+    };
+    assert_eq!(key, records[1].key());
+    task.begin(region(&records[1]));
+    assert_eq!(
+        sent(&mut task, walk(key, 2)),
+        [1],
+        "the other one has been given up"
+    );
+    stored(&mut task, 2);
+    stored(&mut task, 1);
+    for placement in placements(&task) {
+        assert_eq!(placement.holders, [node(1)]);
+    }
+}

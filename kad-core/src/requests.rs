@@ -1,0 +1,180 @@
+//! Requests in flight: what was asked of which peer, how long the response may take, and how a request ends.
+
+mod percentile;
+mod timeouts;
+
+pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
+use crate::lookup::Namers;
+use crate::slab::Handle;
+use crate::{Contact, Duration, FindValue, Instant, QueryError, Request, Response};
+
+/// The uplink of this node has stalled if no request that waits for it gets through for this time. A request of the
+/// largest size takes half of this at 50 kbit/s. Bytes of a response extend its deadlines by this time at most.
+pub(crate) const UPLINK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the values that it could not
+/// fetch.
+pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A request that was sent and has not ended.
+#[derive(Debug)]
+pub(crate) struct PendingRequest<A> {
+    pub(crate) contact: Contact<A>,
+    /// The query that needs the response; `None` for a PING that checks whether the peer is alive.
+    pub(crate) query: Option<Handle>,
+    /// The peers that named its address, unless that was proven.
+    pub(crate) namers: Namers,
+    pub(crate) asked: Asked,
+    /// When the core asked for it.
+    pub(crate) created: Instant,
+    /// When it was sent: `created`, or when the peer's host acknowledged it if it had to wait for the uplink.
+    pub(crate) sent: Instant,
+    /// When the latest bytes of the request or of its response got through.
+    pub(crate) last_progress: Instant,
+    pub(crate) deadlines: Deadlines,
+    /// The peer was suspect already when this was sent.
+    pub(crate) was_suspect: bool,
+    pub(crate) state: RequestState,
+    /// The peer switched to client mode after this was sent: its response counts, but does not add it to the routing
+    /// table.
+    pub(crate) is_to_client: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestState {
+    /// Bytes of the request wait for the uplink of this node, which says nothing about the peer.
+    Sending,
+    Waiting,
+    /// The response is late, and the query has asked another peer as well.
+    Hedged,
+    /// The query has ended or continues without the response. One that still comes is used, and shows that the peer is
+    /// alive.
+    Abandoned,
+}
+
+/// How a request ended without a valid response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RequestEnd {
+    /// The peer rejected it, or is busy.
+    Refused,
+    /// The peer rejected it because it is in client mode.
+    ClientMode,
+    /// The response does not fit the request.
+    Invalid,
+    /// The peer cannot be reached at this address, or another one is there.
+    Unreachable,
+    /// No response came before the last deadline: the peer has failed.
+    TimedOut,
+    /// The response is late, and whether the peer has failed is decided by another request.
+    Late,
+    /// This node failed to send it.
+    NotSent,
+    /// The uplink of this node made no progress for [`UPLINK_TIMEOUT`].
+    UplinkStalled,
+    /// Its query has ended.
+    Cancelled,
+}
+
+impl RequestEnd {
+    /// Whether the core ended it because it took too long.
+    pub(crate) const fn is_timeout(self) -> bool {
+        matches!(self, Self::TimedOut | Self::Late | Self::UplinkStalled)
+    }
+
+    /// The error of a query that fails with this request.
+    pub(crate) const fn error(self) -> QueryError {
+        match self {
+            Self::Refused | Self::ClientMode | Self::Invalid => QueryError::Refused,
+            Self::NotSent | Self::UplinkStalled => QueryError::NotAsked,
+            Self::Unreachable | Self::TimedOut | Self::Late | Self::Cancelled => QueryError::Unanswered,
+        }
+    }
+}
+
+impl<A> PendingRequest<A> {
+    /// When its timer fires next.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        match self.state {
+            RequestState::Sending => self.last_progress + UPLINK_TIMEOUT,
+            RequestState::Waiting => {
+                (self.sent + self.deadlines.hedge).min(self.last_progress + self.deadlines.abandon)
+            }
+            RequestState::Hedged => self.last_progress + self.deadlines.abandon,
+            RequestState::Abandoned => self.last_progress + self.deadlines.fail,
+        }
+    }
+
+    /// Whether it is a PING that checks whether a peer is alive.
+    pub(crate) const fn is_probe(&self) -> bool {
+        self.query.is_none()
+    }
+}
+
+/// The request without its contents, to check the response against.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Asked {
+    Ping,
+    FindNode,
+    FindValue(FindValue),
+    Store {
+        entries: usize,
+    },
+    /// `fetches`: whether the peer may fetch values from others before it answers.
+    Offer {
+        entries: usize,
+        fetches: bool,
+    },
+    Compare {
+        parts: usize,
+    },
+    Fetch,
+}
+
+impl Asked {
+    pub(crate) fn of(request: &Request) -> Self {
+        match request {
+            Request::Ping => Self::Ping,
+            Request::FindNode { .. } => Self::FindNode,
+            Request::FindValue(ask) => Self::FindValue(*ask),
+            Request::Store { entries } => Self::Store {
+                entries: entries.len(),
+            },
+            Request::Offer { entries } => Self::Offer {
+                entries: entries.len(),
+                fetches: entries.iter().any(|offered| !offered.holders.is_empty()),
+            },
+            Request::Compare { parts } => Self::Compare { parts: parts.len() },
+            Request::Fetch { .. } => Self::Fetch,
+        }
+    }
+
+    /// Whether the peer may need its disk to answer.
+    pub(crate) const fn waits_for_disk(&self) -> bool {
+        matches!(
+            self,
+            Self::Store { .. } | Self::Offer { .. } | Self::Compare { .. } | Self::Fetch
+        )
+    }
+
+    /// Whether the response time shows how fast the peer is. That of an OFFER depends on the peers that it fetches
+    /// from.
+    pub(crate) const fn shows_pace(&self) -> bool {
+        matches!(self, Self::Store { .. } | Self::Compare { .. } | Self::Fetch)
+    }
+
+    /// Whether a response is of the kind that was asked for. A rejection always is.
+    pub(crate) const fn fits<A>(&self, response: &Response<A>) -> bool {
+        match (self, response) {
+            (_, Response::Rejected(_))
+            | (Self::Ping, Response::Pong { .. })
+            | (Self::FindNode, Response::Nodes { .. })
+            | (Self::FindValue(_), Response::Values { .. })
+            | (Self::Fetch, Response::Fetched { .. }) => true,
+            (Self::Store { entries } | Self::Offer { entries, .. }, Response::Stored { verdicts, .. }) => {
+                verdicts.len() == *entries
+            }
+            (Self::Compare { parts }, Response::Compared { differences }) => differences.len() == *parts,
+            (_, _) => false,
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! How long responses take, and so how long to wait for one.
+
+use super::percentile::Percentile;
+use super::{Asked, OFFER_TIMEOUT};
+use crate::table::Entry;
+use crate::{Address, Duration, Instant, RequestTimeouts};
+
+/// The deadlines of a request, counted from when it was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Deadlines {
+    /// The query asks another peer as well.
+    pub(crate) hedge: Duration,
+    /// The query continues without the response.
+    pub(crate) abandon: Duration,
+    /// The peer has failed. Later than `abandon`: a query must not wait for slow peers, and slow peers must not count
+    /// as dead.
+    pub(crate) fail: Duration,
+}
+
+impl Deadlines {
+    /// The same for a request that may wait in the queue of this node's own uplink, which says nothing about the peer.
+    pub(crate) fn behind_others(self) -> Self {
+        Self {
+            hedge: self.hedge + BEHIND_OTHERS,
+            abandon: self.abandon + BEHIND_OTHERS,
+            fail: self.fail + BEHIND_OTHERS,
+        }
+    }
+
+    /// The same for a suspect peer: another one is asked at once, and the request is abandoned when one to a healthy
+    /// peer would be hedged.
+    pub(crate) fn for_suspect(self) -> Self {
+        Self {
+            hedge: AT_ONCE,
+            abandon: self.hedge.max(AT_ONCE),
+            fail: self.fail,
+        }
+    }
+}
+
+/// How long a packet waits in the buffer of a home router at most, if the sender keeps its queue short: four packets at
+/// 500 kbit/s take 80 ms.
+const BEHIND_OTHERS: Duration = Duration::from_millis(100);
+
+/// The next thing that happens: a timer never fires at the instant at which it is set.
+const AT_ONCE: Duration = Duration::from_micros(1);
+
+/// After this time without a response a contact may have to be dialled again, so that its round trip no longer predicts
+/// the response time. Half of the default idle timeout of the QUIC transport would do; a minute also covers a busy
+/// pool.
+const RTT_VALID_FOR: Duration = Duration::from_secs(60);
+
+/// A peer that fetches offered values answers within this time: its own limit, and two seconds for the way.
+const FETCHED_WITHIN: Duration = Duration::from_secs(OFFER_TIMEOUT.as_secs() + 2);
+
+/// Responses of unknown peers that are needed to predict further ones: by then the 95th percentile has settled.
+const ENOUGH: u32 = 32;
+
+/// A request to an unknown peer is hedged after 8 times the median, even if the slowest took longer before: joining,
+/// with its many handshakes, does not predict later response times.
+const HEDGED_AFTER: u32 = 8;
+
+/// Estimates from recent response times when a response is late, and when it will not come.
+///
+/// Contacts with a known round trip are measured against it. Unknown peers are measured against each other, dialling
+/// included.
+#[derive(Debug, Default)]
+pub(crate) struct TimeoutEstimator {
+    /// By how much responses of known contacts exceeded their smoothed round trip.
+    excess: Percentile<95>,
+    /// Response times of known contacts.
+    known: Percentile<95>,
+    /// Response times of unknown peers.
+    unknown: Percentile<95>,
+    unknown_median: Percentile<50>,
+    /// Responses of unknown peers, up to [`ENOUGH`].
+    seen: u32,
+}
+
+impl TimeoutEstimator {
+    /// Adds a response time; `expected` is the round trip of the contact if it is known.
+    pub(crate) fn sample(&mut self, took: Duration, expected: Option<Duration>) {
+        match expected {
+            Some(expected) => {
+                // Falls slowly, to remember how busy the network can get.
+                self.excess.sample_calmly(took.saturating_sub(expected));
+                self.known.sample(took);
+            }
+            None => {
+                self.unknown.sample(took);
+                // Lookups estimate the cost of candidates from it: it must not jump.
+                self.unknown_median.sample_calmly(took);
+                self.seen = (self.seen + 1).min(ENOUGH);
+            }
+        }
+    }
+
+    /// Whether too few unknown peers have answered to predict how long one may take.
+    pub(crate) const fn is_young(&self) -> bool {
+        self.seen < ENOUGH
+    }
+
+    /// The round trip of a contact, if it was measured lately.
+    pub(crate) fn expected<A: Address>(known: Option<&Entry<'_, A>>, now: Instant) -> Option<Duration> {
+        let entry = known.filter(|entry| now.since(entry.last_seen) < RTT_VALID_FOR)?;
+        entry.rtt
+    }
+
+    /// The median response time of unknown peers.
+    pub(crate) fn usual(&self, config: &RequestTimeouts) -> Duration {
+        match self.seen {
+            0 => config.initial / 8,
+            _ => self.unknown_median.get(),
+        }
+    }
+
+    /// The deadlines of a request.
+    pub(crate) fn deadlines<A: Address>(
+        &self,
+        config: &RequestTimeouts,
+        asked: Asked,
+        known: Option<&Entry<'_, A>>,
+        now: Instant,
+    ) -> Deadlines {
+        let slack = (4 * self.excess.get()).max(config.floor);
+        let (hedge, ping_hedge, abandon) = match (Self::expected(known, now), known) {
+            // Four round trips leave room for one lost packet (RFC 9002, section 6.2).
+            (Some(rtt), Some(entry)) => {
+                let spread = (4 * entry.deviation).max(2 * self.excess.get());
+                let hedge = rtt + spread.max(config.hedge_floor);
+                let abandon = (rtt + 4 * entry.deviation).max(4 * rtt) + slack;
+                let ping_hedge = rtt + self.excess.get().max(config.hedge_floor / 2);
+                // A round trip that was measured once, while joining, is no reason to wait longer than most responses
+                // take.
+                let (most, longest) = match self.known.get() {
+                    Duration::ZERO => (Duration::MAX, Duration::MAX),
+                    most => (2 * most + config.hedge_floor, 4 * most + slack),
+                };
+                (hedge.min(most), ping_hedge.min(most), abandon.min(longest))
+            }
+            _ => {
+                let (hedge, abandon) = self.deadlines_of_unknown(config, slack);
+                (hedge, hedge, abandon)
+            }
+        };
+        let abandon = abandon.min(config.cap);
+        let fail = abandon.max(config.initial);
+        match asked {
+            Asked::Offer { fetches: true, .. } => Deadlines {
+                hedge: FETCHED_WITHIN,
+                abandon: FETCHED_WITHIN,
+                fail: FETCHED_WITHIN,
+            },
+            Asked::Store { .. } | Asked::Offer { .. } | Asked::Compare { .. } | Asked::Fetch => {
+                let abandon = abandon.max(config.store_floor);
+                Deadlines {
+                    hedge,
+                    abandon,
+                    fail: abandon,
+                }
+            }
+            // A PING follows another late response, so that half of the usual time is enough. No query waits for
+            // it, so it is never abandoned before it fails.
+            Asked::Ping => {
+                let fail = abandon.max(config.store_floor / 8);
+                Deadlines {
+                    hedge: ping_hedge,
+                    abandon: fail,
+                    fail,
+                }
+            }
+            // One value is enough, and another peer may have it sooner: a hedge costs a request only if the value has
+            // not come by then.
+            Asked::FindValue(_) => {
+                let twice = (2 * self.usual(config)).max(config.hedge_floor);
+                Deadlines {
+                    hedge: hedge.min(twice),
+                    abandon,
+                    fail,
+                }
+            }
+            Asked::FindNode => Deadlines { hedge, abandon, fail },
+        }
+    }
+
+    /// When a request to a peer without a known round trip is hedged, and when it is abandoned.
+    fn deadlines_of_unknown(&self, config: &RequestTimeouts, slack: Duration) -> (Duration, Duration) {
+        if self.is_young() {
+            // A hedge costs one request, so a few responses are enough to choose when; to continue without the response
+            // takes more evidence.
+            let usual = match self.seen {
+                0 => Duration::MAX,
+                _ => HEDGED_AFTER * self.unknown_median.get() + config.hedge_floor,
+            };
+            return (usual.min(config.initial / 4), config.initial);
+        }
+        let most = self.unknown.get();
+        (
+            most.min(HEDGED_AFTER * self.unknown_median.get()) + config.hedge_floor,
+            // With twice as much, one lookup in a hundred missed one of the nearest that had to be dialled across the
+            // world.
+            (3 * most + slack).min(config.initial),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Contact, NodeId};
+
+    const fn ms(millis: u64) -> Duration {
+        Duration::from_millis(millis)
+    }
+
+    fn deadlines(timeouts: &TimeoutEstimator, asked: Asked, known: Option<(u64, u64)>) -> Deadlines {
+        let contact = Contact::new(NodeId::default(), 1u32);
+        let known = known.map(|(rtt, deviation)| Entry {
+            contact: &contact,
+            last_seen: Instant::ZERO,
+            rtt: Some(ms(rtt)),
+            deviation: ms(deviation),
+            failures: 0,
+        });
+        timeouts.deadlines(&RequestTimeouts::default(), asked, known.as_ref(), Instant::ZERO)
+    }
+
+    #[test]
+    fn a_few_fast_responses_do_not_shorten_the_deadlines_of_a_young_node() {
+        let (mut timeouts, config) = (TimeoutEstimator::default(), RequestTimeouts::default());
+        for _ in 0..ENOUGH - 1 {
+            timeouts.sample(ms(2), None);
+        }
+        let abandon = |timeouts: &TimeoutEstimator| {
+            let deadlines = deadlines(timeouts, Asked::FindNode, None);
+            assert_eq!(deadlines.fail, config.initial);
+            deadlines.abandon
+        };
+        assert_eq!(abandon(&timeouts), config.initial);
+        timeouts.sample(ms(2), None);
+        assert!(abandon(&timeouts) < config.initial / 4);
+    }
+
+    #[test]
+    fn slow_responses_while_joining_do_not_extend_later_deadlines() {
+        let (mut timeouts, floor) = (
+            TimeoutEstimator::default(),
+            RequestTimeouts::default().hedge_floor,
+        );
+        for _ in 0..50 {
+            timeouts.sample(ms(400), None);
+            timeouts.sample(ms(400), Some(ms(300)));
+        }
+        for _ in 0..300 {
+            timeouts.sample(ms(3), None);
+            timeouts.sample(ms(3), Some(ms(2)));
+        }
+        let stranger = deadlines(&timeouts, Asked::FindNode, None);
+        assert!(stranger.hedge < ms(30) + floor, "{stranger:?}");
+        // Its only round trip was measured while joining.
+        let slow = deadlines(&timeouts, Asked::FindNode, Some((200, 100)));
+        assert!(slow.hedge < ms(60) + floor, "{slow:?}");
+        assert!(slow.abandon < ms(250), "{slow:?}");
+    }
+
+    #[test]
+    fn deadlines_grow_when_known_contacts_answer_slowly() {
+        let mut timeouts = TimeoutEstimator::default();
+        for _ in 0..200 {
+            timeouts.sample(ms(3), None);
+            timeouts.sample(ms(3), Some(ms(2)));
+        }
+        for _ in 0..100 {
+            timeouts.sample(ms(200), Some(ms(2)));
+        }
+        for asked in [Asked::FindNode, Asked::Ping, Asked::Store { entries: 1 }] {
+            let deadlines = deadlines(&timeouts, asked, Some((2, 1)));
+            assert!(deadlines.hedge > ms(100), "{asked:?} {deadlines:?}");
+        }
+    }
+
+    #[test]
+    fn a_ping_is_hedged_early_and_fails_late() {
+        let mut timeouts = TimeoutEstimator::default();
+        for _ in 0..200 {
+            timeouts.sample(ms(12), Some(ms(10)));
+        }
+        let config = RequestTimeouts::default();
+        let (ping, store) = (
+            deadlines(&timeouts, Asked::Ping, Some((10, 2))),
+            deadlines(&timeouts, Asked::Store { entries: 1 }, Some((10, 2))),
+        );
+        let late = ms(10) + config.hedge_floor;
+        assert_eq!(ping.hedge, late - config.hedge_floor / 2);
+        assert_eq!(ping.fail, config.store_floor / 8);
+        assert_eq!((store.hedge, store.fail), (late, config.store_floor));
+        let suspect = store.for_suspect();
+        assert_eq!(
+            (suspect.hedge, suspect.abandon, suspect.fail),
+            (AT_ONCE, late, store.fail)
+        );
+    }
+}

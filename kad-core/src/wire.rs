@@ -1,0 +1,219 @@
+//! The wire codec: encodes messages as frames, and decodes and verifies them.
+//!
+//! ```text
+//!   version:1  kind:1  flags:1  body…  extensions…
+//! ```
+//!
+//! `docs/protocol.md` specifies every byte for other implementations, with test vectors that the tests of this crate
+//! read. The body uses the standard configuration of bincode 2, which only this module depends on.
+//!
+//! The codec has its own types for each message, so that a change of the core's types cannot change the protocol by
+//! accident. Truncated or oversized frames, unknown mandatory flags and excessive element counts are refused with a
+//! specific error before anything is allocated. Decoding verifies every record (about 50 µs for a signature), so
+//! decode on the task that received the frame.
+
+mod address;
+pub mod body;
+mod contacts;
+mod datagrams;
+mod error;
+mod records;
+mod requests;
+mod responses;
+mod summaries;
+
+use alloc::sync::Arc;
+use core::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+pub use self::address::{
+    EncodeAddress, MAX_ADDRESS_BYTES, MAX_SOCKETS, SMALLEST_SOCKET, Scope, read_socket, read_sockets,
+    write_socket, write_sockets,
+};
+use self::body::BodyWriter;
+pub use self::contacts::{SMALLEST_CONTACT, read_contact, write_contact};
+pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
+pub use self::error::{DecodeError, EncodeError};
+use crate::{Request, Response, Rules, UnixTime};
+
+/// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
+/// A transport refuses larger ones in both directions before it allocates memory for them.
+pub const MAX_FRAME: usize = 80 * 1024;
+
+/// The protocol version in each frame.
+pub const VERSION: u8 = 1;
+
+/// Size of the header: version, kind and flags.
+pub const HEADER_BYTES: usize = 3;
+
+/// Most extensions of a body, with room for later versions.
+pub const MAX_EXTENSIONS: usize = 16;
+
+/// Most bytes of all extension payloads of one frame.
+///
+/// [`MAX_FRAME`] leaves 10 KiB beside the largest records and contacts.
+pub const MAX_EXTENSION_BYTES: usize = 4096;
+
+/// The capacity with which a body starts: a list of contacts fits. A record adds its own size.
+const USUAL_BYTES: usize = 2048;
+
+/// The sender is in client mode: it answers no requests and must not enter routing tables.
+const FLAG_READ_ONLY: u8 = 1;
+
+/// Flags that a receiver must know or else refuse the frame. It ignores the others.
+const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
+
+/// Number of the extension that requests the target's peer record in FIND_NODE and carries it in NODES.
+const EXTENSION_PEER_RECORD: u16 = 1;
+
+/// Kinds of frames. The kind of an answer is that of its request with the top bit set; OFFER is answered with STORED.
+mod kind {
+    pub(super) const PING: u8 = 0x01;
+    pub(super) const FIND_NODE: u8 = 0x02;
+    pub(super) const FIND_VALUE: u8 = 0x03;
+    pub(super) const STORE: u8 = 0x04;
+    pub(super) const COMPARE: u8 = 0x05;
+    pub(super) const FETCH: u8 = 0x06;
+    pub(super) const OFFER: u8 = 0x07;
+    pub(super) const RESPONSE: u8 = 0x80;
+    pub(super) const PONG: u8 = 0x81;
+    pub(super) const NODES: u8 = 0x82;
+    pub(super) const VALUES: u8 = 0x83;
+    pub(super) const STORED: u8 = 0x84;
+    pub(super) const COMPARED: u8 = 0x85;
+    pub(super) const FETCHED: u8 = 0x86;
+    pub(super) const REJECTED: u8 = 0xff;
+}
+
+/// A decoded request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IncomingRequest {
+    /// Whether the sender is in client mode and must not enter routing tables.
+    pub read_only: bool,
+    /// The request. The records of a STORE are verified, each with its own result.
+    pub request: Request,
+}
+
+/// Encodes and decodes the messages of one network. Clones are cheap and share the counter.
+#[derive(Debug, Clone)]
+pub struct Codec {
+    rules: Rules,
+    scope: Scope,
+    dropped: Arc<AtomicUsize>,
+}
+
+impl Codec {
+    /// A codec that verifies records by these rules.
+    #[must_use]
+    pub fn new(rules: Rules, scope: Scope) -> Self {
+        Self {
+            rules,
+            scope,
+            dropped: Arc::default(),
+        }
+    }
+
+    /// The rules by which records are verified.
+    #[must_use]
+    pub const fn rules(&self) -> &Rules {
+        &self.rules
+    }
+
+    /// Contacts dropped from answers because none of their addresses was in scope.
+    #[must_use]
+    pub fn contacts_dropped(&self) -> u64 {
+        self.dropped.load(Ordering::Relaxed) as u64
+    }
+
+    /// Encodes a request. `now` determines the remaining lifetime of immutable records.
+    ///
+    /// # Errors
+    /// If the request exceeds the limits of the core, or a STORE entry is not a record; see [`EncodeError`].
+    pub fn encode_request(
+        &self,
+        now: UnixTime,
+        read_only: bool,
+        request: &Request,
+    ) -> Result<Bytes, EncodeError> {
+        let flags = u8::from(read_only) * FLAG_READ_ONLY;
+        let mut body = BodyWriter::new(requests::kind(request), flags, USUAL_BYTES);
+        requests::write(&mut body, now, request)?;
+        let wants_peer_record = matches!(
+            request,
+            Request::FindNode {
+                peer_record: true,
+                ..
+            }
+        );
+        body.finish_with(wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])))
+    }
+
+    /// Whether a frame claims to be a response, not a request.
+    #[must_use]
+    pub fn is_response(frame: &[u8]) -> bool {
+        frame.get(1).is_some_and(|kind| kind & kind::RESPONSE != 0)
+    }
+
+    /// Whether a frame claims to be a STORE, whose records take long to verify. The frame may still be invalid.
+    #[must_use]
+    pub fn is_store(frame: &[u8]) -> bool {
+        frame.get(1) == Some(&kind::STORE)
+    }
+
+    /// Decodes and verifies a request. Records share the memory of the frame.
+    ///
+    /// # Errors
+    /// If the frame is not a valid request; answer with [`DecodeError::rejection`]. An invalid record in a STORE
+    /// fails only its own entry.
+    pub fn decode_request(&self, now: UnixTime, frame: Bytes) -> Result<IncomingRequest, DecodeError> {
+        let (header, mut body) = body::open(&frame)?;
+        let mut request = requests::read(self, now, &frame, header.kind, &mut body)?;
+        let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
+        if let Request::FindNode { peer_record, .. } = &mut request {
+            *peer_record = extension.is_some();
+        }
+        let read_only = header.flags & FLAG_READ_ONLY != 0;
+        Ok(IncomingRequest { read_only, request })
+    }
+
+    /// Encodes an answer without the records that have expired by `now`.
+    ///
+    /// # Errors
+    /// If the answer exceeds the limits of the core; see [`EncodeError`].
+    pub fn encode_response<A: EncodeAddress>(
+        &self,
+        now: UnixTime,
+        response: &Response<A>,
+    ) -> Result<Bytes, EncodeError> {
+        let mut body = BodyWriter::new(responses::kind(response), 0, USUAL_BYTES);
+        responses::write(&mut body, now, response)?;
+        let peer_record = responses::peer_record(now, response)?;
+        body.finish_with(peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)))
+    }
+
+    /// Decodes and verifies the answer to `asked`. Records share the memory of the frame.
+    ///
+    /// # Errors
+    /// If the frame is malformed, does not answer the request, or has a record that is invalid or was not requested.
+    pub fn decode_response<A: EncodeAddress>(
+        &self,
+        now: UnixTime,
+        frame: Bytes,
+        asked: &Request,
+    ) -> Result<Response<A>, DecodeError> {
+        let (header, mut body) = body::open(&frame)?;
+        let mut response = responses::read(self, now, &frame, header.kind, &mut body, asked)?;
+        let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
+        if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {
+            *peer_record = responses::read_peer_record(self, now, frame.slice_ref(bytes), asked)?;
+        }
+        Ok(response)
+    }
+
+    fn count_dropped(&self, contacts: usize) {
+        if contacts > 0 {
+            self.dropped.fetch_add(contacts, Ordering::Relaxed);
+        }
+    }
+}

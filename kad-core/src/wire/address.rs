@@ -1,0 +1,285 @@
+//! Addresses in messages. A transport defines the encoding of its own; IP sockets have the one of the public network:
+//!
+//! ```text
+//! sockets  count  (0 ipv4:4 | 1 ipv6:16) port …
+//! ```
+//!
+//! Sockets have a type of their own here: other codecs encode that of the standard library differently, and its scope
+//! ids are meaningless to other hosts.
+
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use bincode::{Decode, Encode};
+
+use super::body::{BodyReader, BodyWriter};
+use super::{DecodeError, EncodeError};
+use crate::Address;
+
+/// Most bytes of one encoded address.
+pub const MAX_ADDRESS_BYTES: usize = 128;
+
+/// Most sockets of one address: two of each IP family.
+pub const MAX_SOCKETS: usize = 4;
+
+/// Smallest size of an encoded socket.
+pub const SMALLEST_SOCKET: usize = 1 + 4 + 1;
+
+/// First port above the system ports (RFC 6335), on which nodes do not run.
+const FIRST_FREE_PORT: u16 = 1024;
+
+/// An address that messages can carry.
+///
+/// All nodes of a network use the same encoding, of 1 to [`MAX_ADDRESS_BYTES`] bytes. A transport whose addresses are
+/// names writes and reads them with [`BodyWriter::bytes`] and [`BodyReader::bytes`].
+pub trait EncodeAddress: Address {
+    /// Appends the encoded address.
+    ///
+    /// # Errors
+    /// If the address has no encoding, or the frame is full.
+    fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError>;
+
+    /// Reads what [`encode`](Self::encode) wrote; `None` if this node must not use the address.
+    ///
+    /// # Errors
+    /// If the bytes are not an address. The whole frame is refused then.
+    fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError>;
+}
+
+/// A single IP socket, sufficient for many transports. Of several, it takes the first in scope.
+impl EncodeAddress for SocketAddr {
+    fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
+        write_sockets(body, &[*self])
+    }
+
+    fn decode(body: &mut BodyReader<'_>, scope: Scope) -> Result<Option<Self>, DecodeError> {
+        Ok(read_sockets(body, scope)?.first().copied())
+    }
+}
+
+/// A number, as simulators and radio modules use it.
+impl EncodeAddress for u32 {
+    fn encode(&self, body: &mut BodyWriter) -> Result<(), EncodeError> {
+        body.value(self)
+    }
+
+    fn decode(body: &mut BodyReader<'_>, _: Scope) -> Result<Option<Self>, DecodeError> {
+        body.value().map(Some)
+    }
+}
+
+/// Which IP addresses a node accepts from peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum Scope {
+    /// Addresses that any internet host can reach. Private, loopback, link-local, multicast and unspecified addresses
+    /// and ports below 1024 are dropped when decoding, so that peers cannot direct this node at a victim.
+    #[default]
+    Global,
+    /// All unicast addresses, for private networks, loopback and tests.
+    Any,
+}
+
+impl Scope {
+    /// Whether a node may send packets to an address that it got from a peer.
+    #[must_use]
+    pub fn admits(self, socket: SocketAddr) -> bool {
+        match self {
+            Self::Global => is_global(socket),
+            Self::Any => {
+                let ip = socket.ip().to_canonical();
+                let to_many = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
+                socket.port() != 0 && !ip.is_unspecified() && !to_many
+            }
+        }
+    }
+
+    /// Whether the host may take part in observation and reachability checks.
+    #[must_use]
+    pub fn admits_host(self, ip: IpAddr) -> bool {
+        // Any port of the permitted range.
+        self.admits(SocketAddr::new(ip, u16::MAX))
+    }
+}
+
+#[derive(Clone, Copy, Encode, Decode)]
+enum Socket {
+    V4([u8; 4], u16),
+    V6([u8; 16], u16),
+}
+
+impl From<SocketAddr> for Socket {
+    fn from(socket: SocketAddr) -> Self {
+        match socket.ip().to_canonical() {
+            IpAddr::V4(ip) => Self::V4(ip.octets(), socket.port()),
+            IpAddr::V6(ip) => Self::V6(ip.octets(), socket.port()),
+        }
+    }
+}
+
+impl From<Socket> for SocketAddr {
+    fn from(socket: Socket) -> Self {
+        match socket {
+            Socket::V4(ip, port) => Self::from((Ipv4Addr::from(ip), port)),
+            Socket::V6(ip, port) => Self::from((Ipv6Addr::from(ip).to_canonical(), port)),
+        }
+    }
+}
+
+/// Writes one socket.
+///
+/// # Errors
+/// If the frame is full.
+pub fn write_socket(body: &mut BodyWriter, socket: SocketAddr) -> Result<(), EncodeError> {
+    body.value(&Socket::from(socket))
+}
+
+/// Reads one socket, whatever its scope.
+///
+/// # Errors
+/// If the bytes are not a socket.
+pub fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError> {
+    body.value::<Socket>().map(SocketAddr::from)
+}
+
+/// Writes an address that consists of IP sockets.
+///
+/// # Errors
+/// [`EncodeError::TooManySockets`].
+pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<(), EncodeError> {
+    if sockets.len() > MAX_SOCKETS {
+        return Err(EncodeError::TooManySockets);
+    }
+    body.count(sockets.len())?;
+    sockets.iter().try_for_each(|&socket| write_socket(body, socket))
+}
+
+/// Reads what [`write_sockets`] wrote, without the sockets outside of the scope.
+///
+/// # Errors
+/// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
+pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
+    let mut sockets = Vec::new();
+    for _ in 0..body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)? {
+        let socket = read_socket(body)?;
+        if scope == Scope::Any || is_global(socket) {
+            sockets.push(socket);
+        }
+    }
+    Ok(sockets)
+}
+
+/// Writes an address within [`MAX_ADDRESS_BYTES`].
+pub(super) fn write<A: EncodeAddress>(body: &mut BodyWriter, address: &A) -> Result<(), EncodeError> {
+    let start = body.written();
+    address.encode(body)?;
+    match body.written() - start {
+        ..=MAX_ADDRESS_BYTES => Ok(()),
+        _ => Err(EncodeError::LongAddress),
+    }
+}
+
+/// Reads an address within [`MAX_ADDRESS_BYTES`].
+pub(super) fn read<A: EncodeAddress>(
+    body: &mut BodyReader<'_>,
+    scope: Scope,
+) -> Result<Option<A>, DecodeError> {
+    let start = body.remaining();
+    let address = A::decode(body, scope)?;
+    match start - body.remaining() {
+        ..=MAX_ADDRESS_BYTES => Ok(address),
+        _ => Err(DecodeError::TooManyElements("bytes of an address")),
+    }
+}
+
+/// Whether any internet host can reach this address: it is not special (RFC 6890), and the port is not a system port.
+fn is_global(socket: SocketAddr) -> bool {
+    if socket.port() < FIRST_FREE_PORT {
+        return false;
+    }
+    match socket.ip().to_canonical() {
+        IpAddr::V4(ip) => {
+            let [first, second, ..] = ip.octets();
+            let carrier_shared = first == 100 && second & 0xc0 == 64;
+            // 0/8 is "this network"; 224/4 and above are multicast, reserved and broadcast addresses.
+            let out_of_range = first == 0 || first >= 224;
+            !(out_of_range || carrier_shared || ip.is_loopback() || ip.is_private() || ip.is_link_local())
+        }
+        IpAddr::V6(ip) => {
+            let v4_compatible = ip.to_bits() >> 32 == 0;
+            !(v4_compatible || ip.is_multicast() || ip.is_unique_local() || ip.is_unicast_link_local())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_scope_admits_multicast_or_broadcast() {
+        for address in [
+            "10.0.0.1:0",
+            "0.0.0.0:4000",
+            "224.0.0.1:4000",
+            "255.255.255.255:4000",
+            "[ff02::1]:4000",
+        ] {
+            let socket = address.parse().unwrap();
+            assert!(
+                !Scope::Any.admits(socket) && !Scope::Global.admits(socket),
+                "{address}"
+            );
+        }
+        let private = "10.0.0.1:53".parse().unwrap();
+        assert!(Scope::Any.admits(private) && !Scope::Global.admits(private));
+    }
+
+    #[test]
+    fn only_publicly_reachable_addresses_are_global() {
+        for global in [
+            "8.8.8.8:1024",
+            "100.63.0.1:4000",
+            "203.0.113.7:65535",
+            "[2001:db8::1]:4000",
+        ] {
+            assert!(is_global(global.parse().unwrap()), "{global}");
+        }
+        for local in [
+            "8.8.8.8:1023",
+            "8.8.8.8:0",
+            "0.0.0.0:4000",
+            "0.1.2.3:4000",
+            "10.0.0.1:4000",
+            "100.64.0.1:4000",
+            "127.0.0.1:4000",
+            "169.254.0.1:4000",
+            "172.16.0.1:4000",
+            "192.168.0.1:4000",
+            "224.0.0.1:4000",
+            "240.0.0.1:4000",
+            "255.255.255.255:4000",
+            "[::]:4000",
+            "[::1]:4000",
+            "[::ffff:127.0.0.1]:4000",
+            "[::ffff:192.168.1.1]:4000",
+            "[::7f00:1]:4000",
+            "[fe80::1]:4000",
+            "[fd00::1]:4000",
+            "[ff02::1]:4000",
+            "[2001:db8::1]:80",
+        ] {
+            assert!(!is_global(local.parse().unwrap()), "{local}");
+        }
+    }
+
+    #[test]
+    fn a_mapped_ipv6_address_is_the_ipv4_address() {
+        let mapped: SocketAddr = "[::ffff:8.8.8.8]:4000".parse().unwrap();
+        let plain: SocketAddr = "8.8.8.8:4000".parse().unwrap();
+        assert_eq!(SocketAddr::from(Socket::from(mapped)), plain);
+        let IpAddr::V6(ip) = mapped.ip() else {
+            unreachable!()
+        };
+        assert_eq!(SocketAddr::from(Socket::V6(ip.octets(), 4000)), plain);
+    }
+}

@@ -1,0 +1,331 @@
+//! Reads and writes frame bodies value by value; public for messages that a transport adds. Except for derives, only
+//! this file uses bincode.
+//!
+//! bincode defines the encoding of integers, options and list lengths. This file protects the decoder: it reads lists
+//! in its own loop, after it has checked their length against a limit and against the rest of the frame, so bincode
+//! never allocates. All reads count against a total limit, and trailing bytes are an error.
+
+use alloc::vec::Vec;
+
+use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::de::read::{BorrowReader, Reader};
+use bincode::de::{BorrowDecode, Decode, Decoder as _, DecoderImpl};
+use bincode::enc::write::Writer;
+use bincode::enc::{Encode, Encoder as _, EncoderImpl};
+use bytes::Bytes;
+
+use super::{
+    DecodeError, EncodeError, FLAGS_MUST_UNDERSTAND, HEADER_BYTES, MAX_EXTENSION_BYTES, MAX_EXTENSIONS,
+    MAX_FRAME, VERSION,
+};
+
+/// The limit counts the width of integers, not their encoded size. Valid messages stay below it.
+type Config = Configuration<LittleEndian, Varint, Limit<MAX_FRAME>>;
+const CONFIG: Config = bincode::config::standard().with_limit::<MAX_FRAME>();
+
+/// The header of a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Header {
+    /// What the message is.
+    pub kind: u8,
+    /// Its flags; all that a receiver must understand are known.
+    pub flags: u8,
+}
+
+/// Reads the header of a frame.
+///
+/// # Errors
+/// If the frame is too large, truncated or of another version.
+pub fn open(frame: &Bytes) -> Result<(Header, BodyReader<'_>), DecodeError> {
+    if frame.len() > MAX_FRAME {
+        return Err(DecodeError::TooLarge);
+    }
+    let Some((&[version, kind, flags], body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
+        return Err(DecodeError::Truncated);
+    };
+    if version != VERSION {
+        return Err(DecodeError::UnknownVersion(version));
+    }
+    if flags & FLAGS_MUST_UNDERSTAND != 0 {
+        return Err(DecodeError::UnknownFlags(flags & FLAGS_MUST_UNDERSTAND));
+    }
+    Ok((Header { kind, flags }, BodyReader::new(body)))
+}
+
+/// Reads a body from start to end.
+pub struct BodyReader<'a>(DecoderImpl<Rest<'a>, Config, ()>);
+
+impl<'a> BodyReader<'a> {
+    /// A reader of these bytes.
+    #[must_use]
+    pub fn new(body: &'a [u8]) -> Self {
+        Self(DecoderImpl::new(Rest(body), CONFIG, ()))
+    }
+
+    /// Reads a byte, an integer, a fixed array, an option of these, or a struct that derives bincode's `Decode`.
+    ///
+    /// # Errors
+    /// If the bytes are not such a value.
+    pub fn value<T: Decode<()>>(&mut self) -> Result<T, DecodeError> {
+        T::decode(&mut self.0).map_err(refusal)
+    }
+
+    /// Reads a byte string without copying it.
+    ///
+    /// # Errors
+    /// If it is longer than the body.
+    pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
+        BorrowDecode::borrow_decode(&mut self.0).map_err(refusal)
+    }
+
+    /// Reads the length of a list. Each element has at least `smallest` bytes.
+    ///
+    /// # Errors
+    /// If there are more than `most` elements, or more than fit into the body; `name` is for the message.
+    pub fn count(&mut self, name: &'static str, most: usize, smallest: usize) -> Result<usize, DecodeError> {
+        let count = self.value::<u64>()?;
+        let count = usize::try_from(count).ok().filter(|&count| count <= most);
+        let count = count.ok_or(DecodeError::TooManyElements(name))?;
+        match count * smallest > self.remaining() {
+            true => Err(DecodeError::Truncated),
+            false => Ok(count),
+        }
+    }
+
+    /// Skips all extensions and checks that no bytes follow.
+    ///
+    /// # Errors
+    /// If bytes follow, or the extensions exceed their limits.
+    pub fn finish(self) -> Result<(), DecodeError> {
+        self.finish_with(None).map(drop)
+    }
+
+    /// Like [`finish`](Self::finish), but returns the payload of the extension with the number `known`.
+    ///
+    /// # Errors
+    /// As [`finish`](Self::finish), and if that extension occurs twice.
+    pub fn finish_with(mut self, known: Option<u16>) -> Result<Option<&'a [u8]>, DecodeError> {
+        let (mut bytes, mut found) = (0, None);
+        for _ in 0..self.count("extensions", MAX_EXTENSIONS, 2)? {
+            let number = self.value::<u16>()?;
+            let payload = self.bytes()?;
+            bytes += payload.len();
+            if Some(number) == known && found.replace(payload).is_some() {
+                return Err(DecodeError::TooManyElements("extensions of one number"));
+            }
+        }
+        if bytes > MAX_EXTENSION_BYTES {
+            return Err(DecodeError::TooManyExtensionBytes);
+        }
+        match self.remaining() {
+            0 => Ok(found),
+            _ => Err(DecodeError::TrailingBytes),
+        }
+    }
+
+    /// The unread bytes.
+    #[must_use]
+    pub fn rest(mut self) -> &'a [u8] {
+        self.0.reader().0
+    }
+
+    /// Number of unread bytes.
+    pub fn remaining(&mut self) -> usize {
+        self.0.reader().0.len()
+    }
+}
+
+/// Writes a frame: header, body and extensions.
+pub struct BodyWriter(EncoderImpl<Frame, Config>);
+
+impl BodyWriter {
+    /// Starts a frame of this kind with capacity for a body of `size_hint` bytes.
+    #[must_use]
+    pub fn new(kind: u8, flags: u8, size_hint: usize) -> Self {
+        let mut frame = Vec::with_capacity((HEADER_BYTES + size_hint + 1).min(MAX_FRAME));
+        frame.extend([VERSION, kind, flags]);
+        Self(EncoderImpl::new(Frame(frame), CONFIG))
+    }
+
+    /// Starts a fragment without header and extensions.
+    #[must_use]
+    pub const fn part() -> Self {
+        Self(EncoderImpl::new(Frame(Vec::new()), CONFIG))
+    }
+
+    /// The bytes of a fragment.
+    #[must_use]
+    pub fn into_part(self) -> Vec<u8> {
+        self.0.into_writer().0
+    }
+
+    /// Bytes written, header included.
+    pub fn written(&mut self) -> usize {
+        self.0.writer().0.len()
+    }
+
+    /// The counterpart of [`BodyReader::value`].
+    ///
+    /// # Errors
+    /// If the frame is full.
+    pub fn value<T: Encode>(&mut self, value: &T) -> Result<(), EncodeError> {
+        // The only possible error with this writer and these types is a full frame.
+        value.encode(&mut self.0).map_err(|_| EncodeError::TooLarge)
+    }
+
+    /// The counterpart of [`BodyReader::bytes`].
+    ///
+    /// # Errors
+    /// If the frame is full.
+    pub fn bytes(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        bytes.encode(&mut self.0).map_err(|_| EncodeError::TooLarge)
+    }
+
+    /// The counterpart of [`BodyReader::count`].
+    ///
+    /// # Errors
+    /// If the frame is full.
+    pub fn count(&mut self, count: usize) -> Result<(), EncodeError> {
+        self.value(&(count as u64))
+    }
+
+    /// Ends the frame without extensions.
+    ///
+    /// # Errors
+    /// If the frame is full.
+    pub fn finish(self) -> Result<Bytes, EncodeError> {
+        self.finish_with(None)
+    }
+
+    /// Ends the frame with this extension.
+    ///
+    /// # Errors
+    /// If the frame is full.
+    pub fn finish_with(mut self, extension: Option<(u16, &[u8])>) -> Result<Bytes, EncodeError> {
+        self.count(usize::from(extension.is_some()))?;
+        if let Some((number, payload)) = extension {
+            self.value(&number)?;
+            self.bytes(payload)?;
+        }
+        Ok(self.0.into_writer().0.into())
+    }
+}
+
+/// The unread part of a body.
+struct Rest<'a>(&'a [u8]);
+
+impl Reader for Rest<'_> {
+    #[inline]
+    fn read(&mut self, bytes: &mut [u8]) -> Result<(), bincode::error::DecodeError> {
+        bytes.copy_from_slice(self.take_bytes(bytes.len())?);
+        Ok(())
+    }
+
+    #[inline]
+    fn peek_read(&mut self, n: usize) -> Option<&[u8]> {
+        self.0.get(..n)
+    }
+
+    #[inline]
+    fn consume(&mut self, n: usize) {
+        self.0 = self.0.get(n..).unwrap_or_default();
+    }
+}
+
+impl<'a> BorrowReader<'a> for Rest<'a> {
+    #[inline]
+    fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], bincode::error::DecodeError> {
+        let Some((taken, rest)) = self.0.split_at_checked(length) else {
+            let additional = length - self.0.len();
+            return Err(bincode::error::DecodeError::UnexpectedEnd { additional });
+        };
+        self.0 = rest;
+        Ok(taken)
+    }
+}
+
+/// Capacity beyond a large value.
+const SPARE: usize = 64;
+
+/// A buffer that refuses to exceed [`MAX_FRAME`].
+struct Frame(Vec<u8>);
+
+impl Writer for Frame {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+        if bytes.len() > MAX_FRAME - self.0.len() {
+            return Err(bincode::error::EncodeError::UnexpectedEnd);
+        }
+        if self.0.capacity() - self.0.len() < bytes.len() {
+            // The fields behind a large record must not make the buffer twice as large.
+            self.0.reserve(bytes.len() + SPARE);
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// A value beyond the limit cannot fit into the frame, so the frame counts as truncated.
+#[cold]
+fn refusal(error: bincode::error::DecodeError) -> DecodeError {
+    use bincode::error::DecodeError as Inner;
+    match error {
+        Inner::UnexpectedEnd { .. } | Inner::LimitExceeded => DecodeError::Truncated,
+        _ => DecodeError::Body,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+
+    #[test]
+    fn an_impossible_list_length_is_refused_before_reading() {
+        // 252 starts a u32: six bytes claim a list of 2^30 elements.
+        let claim = [252, 0, 0, 0, 64, 0];
+        assert_eq!(
+            BodyReader::new(&claim).count("things", 32, 1),
+            Err(DecodeError::TooManyElements("things"))
+        );
+        assert_eq!(
+            BodyReader::new(&[32, 0, 0]).count("things", 32, 1),
+            Err(DecodeError::Truncated)
+        );
+        assert_eq!(BodyReader::new(&claim).bytes(), Err(DecodeError::Truncated));
+    }
+
+    #[test]
+    fn extensions_are_skipped_within_their_limits() {
+        let finish = |body: &[u8]| BodyReader::new(body).finish();
+        assert_eq!(finish(&[0]), Ok(()));
+        assert_eq!(finish(&[2, 7, 0, 251, 0, 1, 3, 1, 2, 3]), Ok(()));
+        assert_eq!(finish(&[]), Err(DecodeError::Truncated));
+        assert_eq!(finish(&[1, 7]), Err(DecodeError::Truncated));
+        assert_eq!(finish(&[1, 7, 2, 0]), Err(DecodeError::Truncated));
+        assert_eq!(finish(&[0, 0]), Err(DecodeError::TrailingBytes));
+        assert_eq!(finish(&[17; 64]), Err(DecodeError::TooManyElements("extensions")));
+        let largest = |size: u16| {
+            let [low, high] = size.to_le_bytes();
+            let mut body = vec![1, 7, 251, low, high];
+            body.resize(body.len() + usize::from(size), 0);
+            finish(&body)
+        };
+        assert_eq!(largest(MAX_EXTENSION_BYTES as u16), Ok(()));
+        assert_eq!(
+            largest(MAX_EXTENSION_BYTES as u16 + 1),
+            Err(DecodeError::TooManyExtensionBytes)
+        );
+    }
+
+    #[test]
+    fn a_frame_never_exceeds_the_maximum_size() {
+        let mut body = BodyWriter::new(1, 0, 0);
+        assert_eq!(body.bytes(&vec![0; MAX_FRAME]), Err(EncodeError::TooLarge));
+        let mut body = BodyWriter::new(1, 0, usize::MAX / 2);
+        // Three bytes of header, five of the length, one of the extensions.
+        assert_eq!(body.bytes(&vec![0; MAX_FRAME - 9]), Ok(()));
+        assert_eq!(body.finish().map(|frame| frame.len()), Ok(MAX_FRAME));
+    }
+}

@@ -1,0 +1,154 @@
+//! A rate limit for new versions of each record.
+//!
+//! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket for each record,
+//! stored as the instant at which it is full again (the generic cell rate algorithm of ATM), allows a burst of versions
+//! and then one per interval. Only versions that were stored count: another peer could otherwise use up the tokens of a
+//! record by sending known versions.
+
+use alloc::collections::BTreeMap;
+
+use crate::{Duration, Instant, Slot};
+
+/// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose bucket is full
+/// first is dropped. To evade its limit, a writer has to write a thousand other records.
+const MAX_LIMITED_RECORDS: usize = 1024;
+
+/// When the token bucket of each record is full again.
+#[derive(Debug)]
+pub(crate) struct WriteLimits(BTreeMap<Slot, Instant>);
+
+impl WriteLimits {
+    pub(crate) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// The number of versions that may be stored now: one more per `every`, up to `burst`. Zero for `every` is no
+    /// limit.
+    pub(crate) fn room(&self, slot: &Slot, now: Instant, burst: usize, every: Duration) -> usize {
+        let missing = self.0.get(slot).map_or(Duration::ZERO, |full| full.since(now));
+        let Some(tokens) = missing
+            .as_micros()
+            .div_ceil(every.as_micros().max(1))
+            .try_into()
+            .ok()
+        else {
+            return 0;
+        };
+        match every {
+            Duration::ZERO => usize::MAX,
+            _ => burst.saturating_sub(tokens),
+        }
+    }
+
+    /// A version was stored. Concurrent writes may exceed the limit; then the record waits for longer, by a second
+    /// burst at most, because another peer may have replayed its whole history to a node that held none of it.
+    pub(crate) fn note(&mut self, slot: Slot, now: Instant, burst: usize, every: Duration) {
+        if every == Duration::ZERO {
+            return;
+        }
+        if self.0.len() >= MAX_LIMITED_RECORDS && !self.0.contains_key(&slot) {
+            self.0.retain(|_, full| *full > now);
+            if self.0.len() >= MAX_LIMITED_RECORDS {
+                let first = self
+                    .0
+                    .iter()
+                    .min_by_key(|(_, full)| **full)
+                    .map(|(&slot, _)| slot);
+                first.map(|slot| self.0.remove(&slot));
+            }
+        }
+        let full = self.0.entry(slot).or_insert(now);
+        let most = every.saturating_mul(u32::try_from(burst).unwrap_or(u32::MAX).saturating_mul(2));
+        *full = ((*full).max(now) + every).min(now + most.max(every));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Key, Kind, NodeId};
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn slot(n: usize) -> Slot {
+        Slot {
+            key: Key::from_limbs([n as u64, 0, 0, 0]),
+            kind: Kind::Mutable,
+            provider: NodeId::default(),
+        }
+    }
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn a_slot_takes_as_many_versions_as_a_bucket_of_tokens_has() {
+        // The oracle counts tokens in thousandths.
+        let mut state = 1u64;
+        let (mut write_limits, mut tokens, mut before) = (WriteLimits::new(), 16_000, 0);
+        for _ in 0..10_000 {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let now = before + (state >> 33) % 1_800;
+            tokens = 16_000.min(tokens + (now - before));
+            before = now;
+            let room = write_limits.room(&slot(1), at(now), 16, SECOND);
+            assert_eq!(room as u64, tokens / 1_000, "after {now} ms");
+            if room > 0 {
+                write_limits.note(slot(1), at(now), 16, SECOND);
+                tokens -= 1_000;
+            }
+        }
+        assert_eq!(
+            write_limits.room(&slot(2), at(before), 16, SECOND),
+            16,
+            "another slot"
+        );
+    }
+
+    #[test]
+    fn versions_beyond_the_room_are_waited_for() {
+        let mut write_limits = WriteLimits::new();
+        (0..25).for_each(|_| write_limits.note(slot(1), at(0), 16, SECOND));
+        assert_eq!(write_limits.room(&slot(1), at(9_000), 16, SECOND), 0);
+        assert_eq!(write_limits.room(&slot(1), at(10_000), 16, SECOND), 1);
+    }
+
+    #[test]
+    fn replaying_a_long_history_makes_its_owner_wait_for_a_burst_and_no_longer() {
+        let mut write_limits = WriteLimits::new();
+        (0..1_000_000).for_each(|_| write_limits.note(slot(1), at(0), 16, SECOND));
+        assert_eq!(write_limits.room(&slot(1), at(16_000), 16, SECOND), 0);
+        assert_eq!(write_limits.room(&slot(1), at(17_000), 16, SECOND), 1);
+        assert_eq!(write_limits.room(&slot(1), at(32_000), 16, SECOND), 16);
+        for burst in [0, 1, usize::MAX] {
+            write_limits.note(slot(2), at(0), burst, Duration::MAX);
+            assert_eq!(write_limits.room(&slot(2), at(0), 1, Duration::MAX), 0);
+        }
+    }
+
+    #[test]
+    fn without_a_rate_there_is_no_limit_and_nothing_is_remembered() {
+        let mut write_limits = WriteLimits::new();
+        (0..100).for_each(|_| write_limits.note(slot(1), at(0), 16, Duration::ZERO));
+        assert_eq!(write_limits.room(&slot(1), at(0), 16, Duration::ZERO), usize::MAX);
+        assert!(write_limits.0.is_empty());
+    }
+
+    #[test]
+    fn a_full_list_forgets_what_would_be_forgotten_first() {
+        let mut write_limits = WriteLimits::new();
+        (0..20).for_each(|_| write_limits.note(slot(0), at(0), 16, SECOND));
+        for n in 1..=2 * MAX_LIMITED_RECORDS {
+            write_limits.note(slot(n), at(1), 16, SECOND);
+            assert!(write_limits.0.len() <= MAX_LIMITED_RECORDS);
+        }
+        assert_eq!(
+            write_limits.room(&slot(0), at(1), 16, SECOND),
+            0,
+            "the one that writes most"
+        );
+        write_limits.note(slot(1), at(3_600_000), 16, SECOND);
+        assert_eq!(write_limits.0.len(), 1, "what is over takes no room");
+    }
+}

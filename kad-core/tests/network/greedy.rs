@@ -1,0 +1,246 @@
+//! One node among peers that have many ids, but few addresses.
+
+use std::net::SocketAddr;
+
+use kad_core::lookup::{Lookup, LookupConfig, Step};
+use kad_core::*;
+
+type Peer = Contact<SocketAddr>;
+
+/// Each host is in an address group of its own.
+fn peer(id: u16, host: u8) -> Peer {
+    let address = SocketAddr::from(([66, host, 0, 1], 2000 + id));
+    Contact::new(NodeId::from_limbs([u64::from(id) << 48, 0, 0, 0]), address)
+}
+
+struct Node {
+    core: Kademlia<SocketAddr>,
+    out: Outbox<SocketAddr>,
+    now: Now,
+    replies: u64,
+}
+
+impl Node {
+    fn new() -> Self {
+        let (now, out) = (Now::default(), Outbox::new());
+        let core = Kademlia::new(NodeId::default(), Config::default().into(), 1, now);
+        Self {
+            core,
+            out,
+            now,
+            replies: 0,
+        }
+    }
+
+    fn handle(&mut self, input: Input<SocketAddr>) {
+        self.core.handle(self.now, input, &mut self.out);
+    }
+
+    fn receive(&mut self, from: Peer, read_only: bool, request: Request) {
+        self.replies += 1;
+        let reply_to = ReplyId(self.replies);
+        self.handle(Input::Request {
+            from,
+            authenticated: true,
+            read_only,
+            reply_to,
+            request,
+        });
+    }
+
+    fn respond(&mut self, id: RequestId, response: Response<SocketAddr>) {
+        self.handle(Input::Response {
+            id,
+            response,
+            rtt: None,
+        });
+    }
+
+    fn pong(&mut self, id: RequestId) {
+        let (unix, observed) = (self.now.unix, peer(0, 0).address);
+        self.respond(id, Response::Pong { unix, observed });
+    }
+
+    fn outputs(&mut self) -> Vec<Output<SocketAddr>> {
+        std::iter::from_fn(|| self.out.pop()).collect()
+    }
+}
+
+fn nodes(closer: Vec<Peer>) -> Response<SocketAddr> {
+    Response::Nodes {
+        closer,
+        peer_record: None,
+    }
+}
+
+#[test]
+fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
+    let mut node = Node::new();
+    for id in 1..320 {
+        node.receive(peer(id, (id / 40) as u8), false, Request::Ping);
+    }
+    node.outputs();
+    node.receive(peer(999, 99), false, Request::Ping);
+    assert!(matches!(node.outputs()[0], Output::Request { to, .. } if to == peer(999, 99)));
+}
+
+#[test]
+fn offers_of_one_host_leave_room_for_others_and_the_surplus_is_asked_for_its_bytes() {
+    let mut node = Node::new();
+    let mut offer = |from| {
+        let (key, expiry, holders) = (Key::default(), UnixTime::from_secs(60), Vec::new());
+        let entries = vec![Offered { key, expiry, holders }];
+        node.receive(from, true, Request::Offer { entries });
+        node.outputs().remove(0)
+    };
+    let answers: Vec<_> = (1..100).map(|id| offer(peer(id, 1))).collect();
+    assert!(matches!(offer(peer(999, 99)), Output::Store { .. }));
+    let Some(Output::Response { response, .. }) = answers.last() else {
+        panic!("all were taken")
+    };
+    assert!(matches!(response, Response::Stored { verdicts, .. } if verdicts == &[Verdict::Wanted]));
+}
+
+#[test]
+fn a_peer_fetches_records_only_after_it_has_answered_as_a_server() {
+    let mut node = Node::new();
+    let segment = Segment {
+        replicas: ReplicaClass::All,
+        prefix: Prefix::ALL,
+    };
+    let fetch = Request::Fetch {
+        segment,
+        marks: vec![1],
+    };
+    node.receive(peer(1, 1), false, fetch.clone());
+    let [Output::Request { id, .. }, Output::Response { .. }] = node.outputs()[..] else {
+        panic!("the store was read")
+    };
+    node.pong(id);
+    node.outputs();
+    node.receive(peer(1, 1), false, fetch);
+    assert!(matches!(node.outputs()[..], [Output::Store { .. }]));
+}
+
+#[test]
+fn wrong_addresses_from_one_host_leave_room_for_the_right_one() {
+    let (liars, honest, target) = ([peer(11, 1), peer(12, 1), peer(13, 1)], peer(14, 2), peer(1, 3));
+    let seeds = liars.into_iter().chain([honest]).map(Into::into);
+    let mut lookup = Lookup::new(
+        peer(999, 0).id,
+        Key::default(),
+        LookupConfig::new(20, 4, 1),
+        seeds,
+    );
+    while let Step::Ask(_) = lookup.next() {}
+    for (host, liar) in (50..).zip(liars) {
+        lookup.on_response(&liar, [peer(1, host)].into_iter());
+    }
+    lookup.on_response(&honest, [target].into_iter());
+    assert_eq!(lookup.next(), Step::Ask(peer(1, 50)));
+    lookup.on_failure(target.id);
+    assert_eq!(lookup.next(), Step::Ask(target));
+}
+
+#[test]
+fn a_liar_cannot_clear_its_record_with_the_ids_that_it_made_up() {
+    let (mut node, liar, mut dials) = (Node::new(), peer(999, 1), 0);
+    node.core.query(
+        node.now,
+        Command::Bootstrap { contacts: vec![liar] },
+        &mut node.out,
+    );
+    while let Some(output) = node.out.pop() {
+        match output {
+            Output::Request { id, to, .. } if to == liar => {
+                node.respond(id, nodes((1..=30).map(|id| peer(id, 2)).collect()));
+            }
+            Output::Request { id, to, .. } => {
+                dials += 1;
+                let failure = Failure::Unreachable;
+                node.handle(Input::Failure { id, failure });
+                node.receive(Contact::new(to.id, liar.address), true, Request::Ping);
+            }
+            _ => {}
+        }
+    }
+    assert!((1..10).contains(&dials), "the victim was dialled {dials} times");
+}
+
+#[test]
+fn a_peer_that_sends_a_record_every_few_seconds_does_not_hold_up_the_next_repair() {
+    let (mut node, parameters) = (Node::new(), Parameters::default());
+    let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+    let junk = Record::immutable(b"junk", UnixTime::from_secs(60), &rules, node.now.unix).unwrap();
+    node.receive(peer(1, 1), false, Request::Ping);
+    let marks = vec![junk.as_raw().mark(); 2];
+    let mut writing = None;
+    for second in 1..70 * 60 {
+        while let Some(output) = node.out.pop() {
+            match output {
+                Output::Request { id, request, .. } => match request {
+                    Request::Ping => node.pong(id),
+                    Request::Compare { parts } => {
+                        let differences = vec![Difference::Listed(marks.clone()); parts.len()];
+                        node.respond(id, Response::Compared { differences });
+                    }
+                    Request::Fetch { .. } => node.respond(
+                        id,
+                        Response::Fetched {
+                            records: vec![junk.clone()],
+                        },
+                    ),
+                    _ => node.respond(id, nodes(Vec::new())),
+                },
+                Output::Store {
+                    id,
+                    op: StoreOp::Put { .. },
+                } => writing = Some(id),
+                Output::Store { id, op } => {
+                    let reply = match op {
+                        StoreOp::Summarize { segments } => {
+                            StoreReply::Summaries(vec![Fingerprint::default(); segments.len()])
+                        }
+                        StoreOp::Missing { .. } => StoreReply::Missing(marks.clone()),
+                        _ => StoreReply::Failed,
+                    };
+                    node.handle(Input::Store { id, reply });
+                }
+                _ => {}
+            }
+        }
+        node.now.monotonic = Instant::ZERO + Duration::from_secs(second);
+        node.handle(Input::Timeout);
+        if let Some(id) = writing.take_if(|_| second % 3 == 0) {
+            let reply = StoreReply::Put(vec![Verdict::Stored]);
+            node.handle(Input::Store { id, reply });
+        }
+    }
+    let stats = node.core.stats();
+    assert!(stats.repairs == 2 && stats.records_pulled > 1000, "{stats:?}");
+}
+
+#[test]
+fn requests_with_a_forged_id_neither_remove_nor_move_its_contact_and_store_nothing() {
+    let (mut node, victim) = (Node::new(), peer(1, 1));
+    node.receive(victim, false, Request::Ping);
+    let Output::Request { id, .. } = node.outputs()[0] else {
+        panic!("no PING")
+    };
+    node.pong(id);
+    node.outputs();
+    let store = Request::Store { entries: Vec::new() };
+    for (reply, (from, read_only, request)) in
+        (100..).zip([(victim, true, Request::Ping), (peer(1, 2), false, store)])
+    {
+        node.handle(Input::Request {
+            from,
+            authenticated: false,
+            read_only,
+            reply_to: ReplyId(reply),
+            request,
+        });
+        assert!(matches!(node.outputs()[..], [Output::Response { .. }]));
+        assert_eq!(node.core.table().get(victim.id).unwrap().contact, &victim);
+    }
+}

@@ -1,0 +1,526 @@
+//! The NAT agent of a node: finds out where peers see this node and whether they can reach it, and holds reservations
+//! at relays if they cannot.
+//!
+//! ```text
+//!   peers ─► HELLO ─► observation ─► reachability ─► role ─► reservations ─► RESERVE, KEEP
+//!                                         │
+//!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
+//! ```
+//!
+//! It joins the state machines of [`nat`](super) as an ICE agent joins candidates and checks (RFC 8445). A driver
+//! passes events to [`Agent::handle`] and carries out the actions: `peer/reachability/service.rs` over QUIC, and the
+//! simulator in `tests/sim`.
+
+mod addresses;
+mod peers;
+mod relay_server;
+mod relays;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use kad_core::{Duration, Instant, NodeId};
+
+pub use self::addresses::LocalNetwork;
+use self::peers::AskedPeer;
+use self::relays::Refresh;
+use super::coordinator::Coordinator;
+use super::dial_back::{self, DialBack, Probe};
+use super::observation::{self, Family, Observations};
+use super::reachability::{self, ProbeProgress, Reachability, ReachabilityConfig, Role, RoleChoice};
+use super::relay::{self, Relay};
+use super::reservations::{self, Reservations};
+use crate::wire::Scope;
+use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+
+/// The configuration of an [`Agent`].
+#[derive(Debug, Clone)]
+pub struct AgentConfig {
+    /// Which addresses count.
+    pub scope: Scope,
+    /// The checks, and the choice between server and client mode.
+    pub reachability: ReachabilityConfig,
+    /// Whether it is the first node of a network.
+    pub alone: bool,
+    /// Whether it makes no checks and no reservations.
+    pub quiet: bool,
+    /// Interval of packets that keep a NAT mapping, or a reservation.
+    pub refresh: Duration,
+    /// Time without traffic after which connections close.
+    pub idle_timeout: Duration,
+}
+
+/// An open connection to an authenticated peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Connection {
+    /// The peer.
+    pub peer: NodeId,
+    /// Differs from those of earlier connections to the peer.
+    pub id: u64,
+    /// Its validated address.
+    pub at: SocketAddr,
+    /// Whether this node dialled it.
+    pub dialled: bool,
+    /// The round-trip time.
+    pub rtt: Duration,
+    /// Whether it runs through a relay.
+    pub is_relayed: bool,
+    /// Whether this node has reached the peer in the other address family as well.
+    pub in_both_families: bool,
+}
+
+/// Inputs of [`Agent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// The addresses from the operating system and the router.
+    LocalNetwork(LocalNetwork),
+    /// All open connections, one for each peer. Due once per second while [`Agent::asks`], and after a new dial while
+    /// [`Agent::is_eager`].
+    Connections {
+        /// The connections, in the order in which equal peers are asked.
+        open: Vec<Connection>,
+        /// The address families in which this node has a route to the internet.
+        routes: Vec<Family>,
+    },
+    /// A request of an [`Action`] has ended.
+    Answered {
+        /// The peer that was asked.
+        peer: NodeId,
+        /// The request.
+        request: ReachRequest,
+        /// The answer, which is no refusal.
+        answer: Result<ReachAnswer, NoAnswer>,
+    },
+    /// The connection over which a relay granted its reservation is closed.
+    RelayGone {
+        /// The relay.
+        relay: NodeId,
+    },
+    /// The connection of a peer with a reservation or session here is closed, and there is no other one.
+    ClientGone {
+        /// The peer.
+        peer: NodeId,
+    },
+    /// A probe has arrived.
+    Probed {
+        /// Its source address.
+        from: SocketAddr,
+        /// The nonce that it carried.
+        nonce: [u8; 16],
+        /// Whether this node has sent nothing to that host for at least ten minutes.
+        is_unsolicited: bool,
+    },
+    /// A peer has connected to this node, directly and without hole punching.
+    Called {
+        /// Its source address.
+        from: SocketAddr,
+        /// Whether this node had sent nothing to that host for at least ten minutes before.
+        is_unsolicited: bool,
+    },
+    /// A path has fallen silent, perhaps because the address of this node has changed: relays need a refresh.
+    PathSuspected,
+    /// The time returned by [`Agent::poll_timeout`] has come.
+    Timeout,
+}
+
+/// Why a request has no answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoAnswer {
+    /// The peer refused, or does not support the request.
+    Refused(ReachRefusal),
+    /// There was no valid answer in time, or no connection.
+    Silent,
+}
+
+/// Outputs of [`Agent`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Send a request over the open connection to this peer. [`Event::Answered`] is due, also without a connection.
+    Ask {
+        /// The peer.
+        peer: NodeId,
+        /// The request.
+        request: ReachRequest,
+    },
+    /// Send RESERVE over a connection in the address family of `at`, and dial `at` if there is none. The connection
+    /// stays open while [`Agent::has_reservation_at`]. [`Event::Answered`] is due.
+    Reserve {
+        /// The relay.
+        relay: NodeId,
+        /// Its address, which may be a claimed one.
+        at: SocketAddr,
+    },
+    /// Send one probe.
+    Probe(Probe),
+    /// A server claims this address in the other address family. It counts once a dial has reached the server there.
+    Claimed {
+        /// The server.
+        peer: NodeId,
+        /// The claimed address.
+        at: SocketAddr,
+    },
+    /// The connection to this relay is unresponsive: use it for nothing else.
+    Discard {
+        /// The relay.
+        relay: NodeId,
+    },
+    /// The addresses of this node have changed, so that existing paths may be dead.
+    NetworkChanged,
+    /// The node has left its private network: from now on only global addresses count.
+    WentPublic,
+    /// The node has changed its mode.
+    Role(Role),
+}
+
+/// The answer to a request of another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// It can be sent at once.
+    Ready(ReachAnswer),
+    /// Send DIAL_BACK to this target first, and then [`delegated`]. [`Event::Answered`] is due for the target.
+    AskTarget {
+        /// The target.
+        target: NodeId,
+        /// The request to it.
+        request: ReachRequest,
+    },
+}
+
+/// The answer to CHECK after the target has answered.
+#[must_use]
+pub const fn delegated(target: &Result<ReachAnswer, NoAnswer>) -> ReachAnswer {
+    match target {
+        Ok(ReachAnswer::Done) => ReachAnswer::Done,
+        Err(NoAnswer::Refused(ReachRefusal::Busy)) => ReachAnswer::Refused(ReachRefusal::Busy),
+        _ => ReachAnswer::Refused(ReachRefusal::NoTarget),
+    }
+}
+
+/// The NAT agent of a node.
+#[derive(Debug)]
+pub struct Agent {
+    config: AgentConfig,
+    /// Local addresses of the sockets, one for each address family.
+    sockets: Vec<SocketAddr>,
+    network: LocalNetwork,
+    routes: Vec<Family>,
+    observations: Observations,
+    reachability: Reachability,
+    dial_back: DialBack,
+    reservations: Reservations,
+    /// Peers that were asked by HELLO.
+    asked: BTreeMap<NodeId, AskedPeer>,
+    /// When the NAT mapping of a server needs a packet again.
+    mapping_until: Instant,
+    /// The refreshes of all reservations.
+    refreshes: BTreeMap<NodeId, Refresh>,
+    /// Round-trip times of peers with a reservation or session here.
+    clients: BTreeMap<NodeId, Duration>,
+    coordinator: Coordinator,
+}
+
+impl Agent {
+    /// Begins without peers. `sockets` are the local addresses of the sockets, one for each address family. The seed
+    /// must be secret.
+    #[must_use]
+    pub fn new(config: AgentConfig, sockets: Vec<SocketAddr>, seed: &[u8; 32]) -> Self {
+        let scope = config.scope;
+        let mut agent = Self {
+            observations: Observations::new(scope),
+            reachability: Reachability::new(config.reachability.clone(), scope, config.alone, seed),
+            dial_back: DialBack::new(scope, seed),
+            reservations: Reservations::new(scope, seed),
+            config,
+            sockets,
+            network: LocalNetwork::default(),
+            routes: Vec::new(),
+            asked: BTreeMap::new(),
+            mapping_until: Instant::ZERO,
+            refreshes: BTreeMap::new(),
+            clients: BTreeMap::new(),
+            coordinator: Coordinator::new(),
+        };
+        // Without relays there are no actions.
+        agent.on_role(Instant::ZERO, &mut Vec::new());
+        agent
+    }
+
+    /// Handles one event and appends the resulting actions to `out`. `relay` is the relay of this node, if it has one:
+    /// the driver owns it, as it also forwards datagrams.
+    pub fn handle(&mut self, now: Instant, relay: Option<&mut Relay>, event: Event, out: &mut Vec<Action>) {
+        match (&event, relay) {
+            (Event::Timeout, Some(relay)) => {
+                Self::account(now, relay, relay::Event::Timeout, out);
+            }
+            (&Event::ClientGone { peer }, Some(relay)) => {
+                Self::account(now, relay, relay::Event::Gone { peer }, out);
+            }
+            (
+                &Event::Answered {
+                    peer,
+                    request: ReachRequest::Incoming { session, .. },
+                    ref answer,
+                },
+                Some(relay),
+            ) if *answer != Ok(ReachAnswer::Done) => {
+                Self::account(now, relay, relay::Event::Close { session, peer }, out);
+            }
+            _ => {}
+        }
+        match event {
+            Event::LocalNetwork(network) => self.on_local_network(now, network, out),
+            Event::Connections { open, routes } => {
+                self.routes = routes;
+                self.on_connections(now, &open, out);
+            }
+            Event::Answered {
+                peer,
+                request,
+                answer,
+            } => self.on_answer(now, peer, &request, answer, out),
+            Event::RelayGone { relay } => self.lose_reservation(now, relay, out),
+            Event::Probed {
+                from,
+                nonce,
+                is_unsolicited,
+            } => self.check(
+                now,
+                reachability::Event::Probed {
+                    from,
+                    nonce,
+                    is_unsolicited,
+                },
+                out,
+            ),
+            Event::Called { from, is_unsolicited } => {
+                self.check(now, reachability::Event::Called { from, is_unsolicited }, out);
+            }
+            Event::PathSuspected => self.refresh_now(now),
+            Event::ClientGone { .. } => {}
+            Event::Timeout => self.on_timeout(now, out),
+        }
+    }
+
+    /// When [`Event::Timeout`] is due.
+    #[must_use]
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        [
+            self.observations.poll_timeout(),
+            self.reachability.poll_timeout(),
+            self.dial_back.poll_timeout(),
+            self.reservations.poll_timeout(),
+            self.next_refresh(),
+            self.next_keep_alive(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Server or client mode.
+    #[must_use]
+    pub const fn role(&self) -> Role {
+        self.reachability.role()
+    }
+
+    /// Which addresses count: [`Scope::Global`] once the node has connected to the internet.
+    #[must_use]
+    pub const fn scope(&self) -> Scope {
+        self.config.scope
+    }
+
+    /// Whether this node asks others. In a private network it assumes that it is reachable.
+    #[must_use]
+    pub fn asks(&self) -> bool {
+        let presumed = self.config.scope == Scope::Any && self.config.reachability.presume;
+        !self.config.quiet && (!presumed || self.role() == Role::Client)
+    }
+
+    /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
+    /// for the result.
+    #[must_use]
+    pub fn is_eager(&self) -> bool {
+        self.is_undecided() && self.asks() && self.lacks_servers()
+    }
+
+    /// Whether the choice of the mode waits for checks.
+    #[must_use]
+    pub fn is_undecided(&self) -> bool {
+        self.config.reachability.role == RoleChoice::Auto
+            && self.role() == Role::Client
+            && !self.reachability.is_decided()
+    }
+
+    /// The progress of the checks while no address is proven.
+    #[must_use]
+    pub fn probe_progress(&self, now: Instant) -> ProbeProgress {
+        self.reachability.probe_progress(now)
+    }
+
+    /// Answers a request of another node. INCOMING, GO and CANDIDATES are for the driver, and CLOSE of sessions that it
+    /// has itself. `bytes` is the size of the request.
+    pub fn answer(
+        &mut self,
+        now: Instant,
+        relay: Option<&mut Relay>,
+        from: &Connection,
+        request: &ReachRequest,
+        bytes: usize,
+        out: &mut Vec<Action>,
+    ) -> Response {
+        let (peer, at) = (from.peer, from.at);
+        let serves = self.role() == Role::Server;
+        let answer = match *request {
+            ReachRequest::Check { address, nonce } if serves => {
+                match self.dial_back.check(now, peer, at.ip(), address, bytes) {
+                    Ok(target) => {
+                        let request = ReachRequest::DialBack { address, nonce };
+                        return Response::AskTarget { target, request };
+                    }
+                    Err(why) => Err(why),
+                }
+            }
+            ReachRequest::DialBack { address: to, nonce } if serves => {
+                let accepted = self.dial_back.dial_back(now, peer, Probe { to, nonce }, bytes);
+                accepted.map(|()| ReachAnswer::Done)
+            }
+            _ => self.answer_at_once(now, relay, from, request, out),
+        };
+        Response::Ready(answer.unwrap_or_else(ReachAnswer::Refused))
+    }
+
+    fn answer_at_once(
+        &mut self,
+        now: Instant,
+        mut relay: Option<&mut Relay>,
+        from: &Connection,
+        request: &ReachRequest,
+        out: &mut Vec<Action>,
+    ) -> Result<ReachAnswer, ReachRefusal> {
+        let (peer, leg) = (from.peer, from.at);
+        // A peer with a reservation or session may have moved since its last request.
+        if let Some(relay) = relay.as_deref_mut()
+            && request.depends_on_address()
+            && relay.knows(peer)
+        {
+            Self::account(now, relay, relay::Event::Moved { peer, leg }, out);
+        }
+        match (request, relay) {
+            (ReachRequest::Hello, relay) => {
+                let serves = self.role() == Role::Server;
+                Ok(ReachAnswer::Hello {
+                    observed: leg,
+                    serves,
+                    relays: relay.is_some_and(|relay| self.relays_for_others(relay)),
+                    also: serves.then(|| self.address_in_other_family(leg)).flatten(),
+                })
+            }
+            (_, Some(relay)) => self.answer_as_relay(now, relay, from, request, out),
+            (ReachRequest::Release | ReachRequest::Close { .. }, None) => Ok(ReachAnswer::Done),
+            (ReachRequest::Keep | ReachRequest::Open { .. }, None) => Err(ReachRefusal::NoReservation),
+            (ReachRequest::Meet { .. }, None) => Err(ReachRefusal::NoSession),
+            _ => Err(ReachRefusal::Unsupported),
+        }
+    }
+
+    fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
+        let is_due = |due: Option<Instant>| due.is_some_and(|due| due <= now);
+        if is_due(self.observations.poll_timeout()) {
+            self.observe(now, observation::Event::Timeout, out);
+        }
+        if is_due(self.reachability.poll_timeout()) {
+            self.check(now, reachability::Event::Timeout, out);
+        }
+        if is_due(self.dial_back.poll_timeout()) {
+            self.dial_back(now, dial_back::Event::Timeout, out);
+        }
+        if is_due(self.reservations.poll_timeout()) {
+            self.reserve(now, reservations::Event::Timeout, out);
+        }
+        self.refresh_reservations(now, out);
+        self.keep_alive(now, out);
+    }
+
+    fn on_answer(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        request: &ReachRequest,
+        answer: Result<ReachAnswer, NoAnswer>,
+        out: &mut Vec<Action>,
+    ) {
+        match *request {
+            ReachRequest::Hello => self.on_hello(now, peer, answer, out),
+            ReachRequest::Check { nonce, .. } => {
+                let passed_on = answer == Ok(ReachAnswer::Done);
+                self.check(now, reachability::Event::Answered { nonce, passed_on }, out);
+            }
+            // A target that does not probe is asked again later whether it is a server.
+            ReachRequest::DialBack { .. }
+                if delegated(&answer) == ReachAnswer::Refused(ReachRefusal::NoTarget) =>
+            {
+                self.on_idle_target(now, peer, out);
+            }
+            ReachRequest::Reserve => self.on_reserve_answer(now, peer, answer, out),
+            ReachRequest::Keep => self.on_refresh_answer(now, peer, answer, out),
+            _ => {}
+        }
+    }
+
+    /// Passes an event to the observed addresses.
+    fn observe(&mut self, now: Instant, event: observation::Event, out: &mut Vec<Action>) {
+        let mut changes = Vec::new();
+        self.observations.handle(now, event, &mut changes);
+        for change in changes {
+            if let observation::Action::Moved(socket) = change {
+                tracing::debug!(?socket, "others see this node at another host than before");
+                out.push(Action::NetworkChanged);
+                self.check(now, reachability::Event::FamilyChanged(socket.family), out);
+                self.reserve(now, reservations::Event::NetworkChanged, out);
+                self.refresh_now(now);
+            }
+            self.update_addresses(now, out);
+        }
+    }
+
+    /// Passes an event to the reachability checks.
+    fn check(&mut self, now: Instant, event: reachability::Event, out: &mut Vec<Action>) {
+        let mut actions = Vec::new();
+        self.reachability.handle(now, event, &mut actions);
+        for action in actions {
+            match action {
+                reachability::Action::Check {
+                    helper,
+                    address,
+                    nonce,
+                } => out.push(Action::Ask {
+                    peer: helper,
+                    request: ReachRequest::Check { address, nonce },
+                }),
+                reachability::Action::Proven { address, reachable } => {
+                    tracing::debug!(%address, reachable, "the reachability of this address has changed");
+                }
+                reachability::Action::Role(role) => {
+                    out.push(Action::Role(role));
+                    self.on_role(now, out);
+                }
+            }
+        }
+    }
+
+    /// Passes an event to the server of reachability checks.
+    fn dial_back(&mut self, now: Instant, event: dial_back::Event, out: &mut Vec<Action>) {
+        let mut probes = Vec::new();
+        self.dial_back.handle(now, event, &mut probes);
+        out.extend(probes.into_iter().map(Action::Probe));
+    }
+
+    /// Reservations are needed in client mode.
+    fn on_role(&mut self, now: Instant, out: &mut Vec<Action>) {
+        let needed = self.role() == Role::Client && !self.config.quiet;
+        self.reserve(now, reservations::Event::Needed(needed), out);
+    }
+}
+
+#[cfg(test)]
+mod tests;

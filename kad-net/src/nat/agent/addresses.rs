@@ -1,0 +1,206 @@
+//! The addresses of this node.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kad_core::{Instant, NodeId};
+
+use super::{Action, Agent, Connection};
+use crate::nat::dial_back;
+use crate::nat::observation::{self, Family, LocalSocket, NatClass, Observations};
+use crate::nat::reachability::{self, RoleChoice};
+use crate::nat::reservations;
+use crate::wire::Scope;
+
+/// Addresses from the operating system and the router.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalNetwork {
+    /// Addresses that routers forward to this node.
+    pub mapped: Vec<SocketAddr>,
+    /// Interface addresses.
+    pub lan: Vec<IpAddr>,
+    /// Number of reported changes. The first report is none.
+    pub changes: u64,
+}
+
+impl LocalNetwork {
+    /// The only address family whose interface addresses differ. `None` if both or none do: a machine that has slept
+    /// may have the same addresses in another network.
+    fn only_change(&self, before: &Self) -> Option<Family> {
+        let same = |family| {
+            let of = |lan: &[IpAddr]| -> Vec<IpAddr> {
+                let fits = |ip: &&IpAddr| Family::of(**ip) == family;
+                lan.iter().filter(fits).copied().collect()
+            };
+            of(&self.lan) == of(&before.lan)
+        };
+        match (same(Family::V4), same(Family::V6)) {
+            (true, false) => Some(Family::V6),
+            (false, true) => Some(Family::V4),
+            _ => None,
+        }
+    }
+}
+
+impl Agent {
+    /// Addresses at which several peers see this node.
+    #[must_use]
+    pub fn observed(&self) -> Vec<SocketAddr> {
+        let sockets = self.observations.places();
+        let candidates = sockets.flat_map(|socket| self.observations.candidates(socket));
+        candidates.copied().collect()
+    }
+
+    /// Addresses at which unsolicited packets have arrived.
+    pub fn reachable(&self) -> impl Iterator<Item = SocketAddr> {
+        self.reachability.reachable()
+    }
+
+    /// Addresses that routers forward to this node.
+    #[must_use]
+    pub fn mapped(&self) -> &[SocketAddr] {
+        &self.network.mapped
+    }
+
+    /// Addresses of sockets and interfaces, best first.
+    #[must_use]
+    pub fn own_addresses(&self) -> Vec<SocketAddr> {
+        let named = self.sockets.iter().copied();
+        let named = named.filter(|socket| !socket.ip().is_unspecified());
+        let interfaces = self.network.lan.iter().filter_map(|ip| {
+            let listens = |socket: &&SocketAddr| {
+                Family::of(socket.ip()) == Family::of(*ip) && socket.ip().is_unspecified()
+            };
+            let port = self.sockets.iter().find(listens)?.port();
+            Some(SocketAddr::new(*ip, port))
+        });
+        let canonical = |socket: SocketAddr| SocketAddr::new(socket.ip().to_canonical(), socket.port());
+        let is_candidate = |socket: &SocketAddr| self.scope() == Scope::Any || !socket.ip().is_loopback();
+        let all = named.chain(interfaces).map(canonical);
+        all.filter(is_candidate).collect()
+    }
+
+    /// The mapping behaviour of the NAT in this address family.
+    #[must_use]
+    pub fn nat_class(&self, family: Family) -> NatClass {
+        let port = self.port(family);
+        port.map_or(NatClass::Unknown, |port| {
+            self.observations.class(LocalSocket { port, family })
+        })
+    }
+
+    /// The local port for an address family.
+    pub(super) fn port(&self, family: Family) -> Option<u16> {
+        let mut sockets = self.sockets.iter();
+        let socket = sockets.find(|socket| Family::of(socket.ip()) == family);
+        socket.map(SocketAddr::port)
+    }
+
+    /// The address of this node in the other family than that of `from`: a verified one or, if the operator has chosen
+    /// server mode, a local one.
+    pub(super) fn address_in_other_family(&self, from: SocketAddr) -> Option<SocketAddr> {
+        let fits = |address: &SocketAddr| {
+            Family::of(address.ip()) != Family::of(from.ip()) && self.scope().admits(*address)
+        };
+        let local = || {
+            let is_chosen = self.config.reachability.role == RoleChoice::Server;
+            self.own_addresses().into_iter().find(fits).filter(|_| is_chosen)
+        };
+        self.reachability.reachable().find(fits).or_else(local)
+    }
+
+    pub(super) fn on_local_network(&mut self, now: Instant, network: LocalNetwork, out: &mut Vec<Action>) {
+        let has_changed = self.network.changes > 0 && network.changes > self.network.changes;
+        let family = network.only_change(&self.network);
+        self.network = network;
+        if has_changed {
+            tracing::debug!(
+                ?family,
+                "the network has changed: addresses and mode are checked again"
+            );
+            let (observation, check) = match family {
+                Some(family) => (
+                    observation::Event::FamilyChanged(family),
+                    reachability::Event::FamilyChanged(family),
+                ),
+                None => (
+                    observation::Event::NetworkChanged,
+                    reachability::Event::NetworkChanged,
+                ),
+            };
+            self.observe(now, observation, out);
+            self.check(now, check, out);
+            self.reserve(now, reservations::Event::NetworkChanged, out);
+            out.push(Action::NetworkChanged);
+            self.ask_all_again();
+            self.refresh_now(now);
+        }
+        self.update_addresses(now, out);
+    }
+
+    /// Passes all known addresses of this node to the state machines.
+    pub(super) fn update_addresses(&mut self, now: Instant, out: &mut Vec<Action>) {
+        let observed = self.observed();
+        if let Some(seen) = observed.first() {
+            self.dial_back(now, dial_back::Event::OwnHost { ip: seen.ip() }, out);
+        }
+        let mut addresses = self.network.mapped.clone();
+        addresses.extend(observed);
+        addresses.extend(self.own_addresses());
+        self.check(now, reachability::Event::Addresses(addresses), out);
+    }
+
+    /// Detects that a node of a private network has dialled into the internet.
+    pub(super) fn detect_internet(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
+        let mut dialled = open.iter().filter(|connection| connection.dialled);
+        let is_public = |connection: &&Connection| Scope::Global.admits_host(connection.at.ip());
+        if self.scope() == Scope::Global {
+            return;
+        }
+        let Some(public) = dialled.find(is_public) else {
+            return;
+        };
+        self.config.scope = Scope::Global;
+        self.observations = Observations::new(Scope::Global);
+        out.push(Action::WentPublic);
+        self.dial_back(now, dial_back::Event::WentPublic, out);
+        let to = public.at.ip();
+        self.check(now, reachability::Event::Dialled { to }, out);
+        self.update_addresses(now, out);
+    }
+
+    /// The relays with a reservation, nearest first, each with its address. If this node has a route in one address
+    /// family only, the claimed address in the other one is added, for nodes that have only that one.
+    pub fn relays(&self) -> impl Iterator<Item = (NodeId, SocketAddr, Option<SocketAddr>)> {
+        let held = self.reservations.held();
+        held.filter_map(|relay| {
+            let (at, also) = self.reservations.address(relay)?;
+            let also = also.filter(|also| !self.has_route(Family::of(also.ip())));
+            Some((relay, at, also))
+        })
+    }
+
+    /// Whether this node has a socket and a route in an address family.
+    pub(super) fn has_route(&self, family: Family) -> bool {
+        self.port(family).is_some() && self.routes.contains(&family)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_of_one_family_if_the_addresses_of_the_other_are_as_they_were() {
+        let network = |lan: &[&str]| LocalNetwork {
+            lan: lan.iter().map(|ip| ip.parse().unwrap()).collect(),
+            ..LocalNetwork::default()
+        };
+        let home = network(&["192.168.1.7", "2001:db8:1::7"]);
+        let only = |lan: &[&str]| network(lan).only_change(&home);
+        assert_eq!(only(&["192.168.1.7"]), Some(Family::V6));
+        assert_eq!(only(&["192.168.1.7", "2001:db8:2::7"]), Some(Family::V6));
+        assert_eq!(only(&["10.0.0.1", "2001:db8:1::7"]), Some(Family::V4));
+        assert_eq!(only(&["10.0.0.1", "2001:db8:2::7"]), None);
+        assert_eq!(only(&["192.168.1.7", "2001:db8:1::7"]), None, "it has slept");
+    }
+}

@@ -1,0 +1,137 @@
+//! Reservations at relays, for a node that cannot be dialled: requests and refreshes.
+
+use kad_core::{Instant, NodeId};
+
+use super::{Action, Agent, NoAnswer};
+use crate::nat::reservations;
+use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+
+/// Consecutive lost refreshes after which a reservation counts as lost.
+const MAX_MISSED: u32 = 2;
+
+/// The refreshes of one reservation.
+#[derive(Debug)]
+pub(super) struct Refresh {
+    /// When the next one is due.
+    at: Instant,
+    is_pending: bool,
+    missed: u32,
+}
+
+impl Agent {
+    /// Whether this node has a reservation at a relay.
+    #[must_use]
+    pub fn has_reservation_at(&self, relay: &NodeId) -> bool {
+        self.refreshes.contains_key(relay)
+    }
+
+    /// Passes an event to the reservation state machine.
+    pub(super) fn reserve(&mut self, now: Instant, event: reservations::Event, out: &mut Vec<Action>) {
+        let mut actions = Vec::new();
+        self.reservations.handle(now, event, &mut actions);
+        out.extend(actions.into_iter().filter_map(|action| match action {
+            reservations::Action::Reserve { relay } => {
+                let (at, _) = self.reservations.address(relay)?;
+                Some(Action::Reserve { relay, at })
+            }
+            reservations::Action::Release { relay } => Some(Action::Ask {
+                peer: relay,
+                request: ReachRequest::Release,
+            }),
+        }));
+        let held: Vec<NodeId> = self.reservations.held().collect();
+        self.refreshes.retain(|relay, _| held.contains(relay));
+        for relay in held {
+            self.refreshes.entry(relay).or_insert(Refresh {
+                at: now + self.config.refresh,
+                is_pending: false,
+                missed: 0,
+            });
+        }
+    }
+
+    pub(super) fn on_reserve_answer(
+        &mut self,
+        now: Instant,
+        relay: NodeId,
+        answer: Result<ReachAnswer, NoAnswer>,
+        out: &mut Vec<Action>,
+    ) {
+        let event = match answer {
+            Ok(ReachAnswer::Reserved { lifetime, .. }) => reservations::Event::Granted { relay, lifetime },
+            // Silence may be due to a short outage of this node's network.
+            Ok(_) | Err(NoAnswer::Refused(ReachRefusal::Busy) | NoAnswer::Silent) => {
+                reservations::Event::Busy { relay }
+            }
+            Err(NoAnswer::Refused(_)) => reservations::Event::Refused { relay },
+        };
+        self.reserve(now, event, out);
+    }
+
+    /// When the next refresh is due.
+    pub(super) fn next_refresh(&self) -> Option<Instant> {
+        let waiting = self.refreshes.values().filter(|refresh| !refresh.is_pending);
+        waiting.map(|refresh| refresh.at).min()
+    }
+
+    pub(super) fn refresh_reservations(&mut self, now: Instant, out: &mut Vec<Action>) {
+        for (&relay, refresh) in &mut self.refreshes {
+            if !refresh.is_pending && refresh.at <= now {
+                refresh.is_pending = true;
+                out.push(Action::Ask {
+                    peer: relay,
+                    request: ReachRequest::Keep,
+                });
+            }
+        }
+    }
+
+    /// The address of this node may have changed, which the relays have to learn.
+    pub(super) fn refresh_now(&mut self, now: Instant) {
+        for refresh in self.refreshes.values_mut() {
+            refresh.at = now;
+        }
+    }
+
+    pub(super) fn on_refresh_answer(
+        &mut self,
+        now: Instant,
+        relay: NodeId,
+        answer: Result<ReachAnswer, NoAnswer>,
+        out: &mut Vec<Action>,
+    ) {
+        let Some(refresh) = self.refreshes.get_mut(&relay) else {
+            return;
+        };
+        refresh.is_pending = false;
+        match answer {
+            Ok(ReachAnswer::Kept { observed }) => {
+                (refresh.missed, refresh.at) = (0, now + self.config.refresh);
+                if let Some((at, _)) = self.reservations.address(relay) {
+                    self.vote(now, at, observed, out);
+                }
+            }
+            // The relay has received the refresh.
+            Err(NoAnswer::Refused(ReachRefusal::Busy)) => {
+                (refresh.missed, refresh.at) = (0, now + self.config.refresh);
+            }
+            // The relay does not know the reservation any more.
+            Err(NoAnswer::Refused(_)) => self.lose_reservation(now, relay, out),
+            Ok(_) | Err(NoAnswer::Silent) => {
+                refresh.missed += 1;
+                // Repeated at once, as a single packet may have been lost.
+                refresh.at = now;
+                if refresh.missed >= MAX_MISSED {
+                    out.push(Action::Discard { relay });
+                    self.lose_reservation(now, relay, out);
+                }
+            }
+        }
+    }
+
+    /// The reservation is lost. The relay is used again after its next HELLO.
+    pub(super) fn lose_reservation(&mut self, now: Instant, relay: NodeId, out: &mut Vec<Action>) {
+        tracing::debug!(%relay, "the reservation at this relay is lost");
+        self.reserve(now, reservations::Event::RelayGone { relay }, out);
+    }
+}

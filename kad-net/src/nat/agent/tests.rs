@@ -1,0 +1,181 @@
+use super::*;
+
+pub(super) fn agent() -> Agent {
+    let config = AgentConfig {
+        scope: Scope::Global,
+        reachability: ReachabilityConfig::default(),
+        alone: false,
+        quiet: false,
+        refresh: Duration::from_secs(15),
+        idle_timeout: Duration::from_secs(300),
+    };
+    Agent::new(config, vec![SocketAddr::from(([0, 0, 0, 0], 4001))], &[7; 32])
+}
+
+/// A dialled connection to the server `n`, which is in a subnet of its own.
+pub(super) fn connection(n: u64) -> Connection {
+    Connection {
+        peer: NodeId::from_limbs([n, 0, 0, 0]),
+        id: 0,
+        at: SocketAddr::from(([20, n as u8, 0, 1], 4001)),
+        dialled: true,
+        rtt: Duration::from_millis(10 * n),
+        is_relayed: false,
+        in_both_families: false,
+    }
+}
+
+struct Node {
+    agent: Agent,
+    now: Instant,
+    open: Vec<Connection>,
+}
+
+impl Node {
+    fn feed(&mut self, event: Event) -> Vec<Action> {
+        let mut out = Vec::new();
+        self.agent.handle(self.now, None, event, &mut out);
+        out
+    }
+
+    fn look(&mut self) -> Vec<Action> {
+        let (open, routes) = (self.open.clone(), vec![Family::V4]);
+        self.feed(Event::Connections { open, routes })
+    }
+
+    /// Answers requests as honest servers that relay, for a node behind a NAT that admits no probe. Returns the kinds
+    /// of requests.
+    fn serve(&mut self, mut actions: Vec<Action>) -> Vec<ReachRequest> {
+        let mut asked = Vec::new();
+        while let Some(action) = actions.pop() {
+            let (peer, request) = match action {
+                Action::Ask { peer, request } => (peer, request),
+                Action::Reserve { relay, .. } => (relay, ReachRequest::Reserve),
+                _ => continue,
+            };
+            let observed = SocketAddr::from(([8, 8, 8, 8], 5000));
+            let answer = match request {
+                ReachRequest::Hello => ReachAnswer::Hello {
+                    observed,
+                    serves: true,
+                    relays: true,
+                    also: None,
+                },
+                ReachRequest::Keep => ReachAnswer::Kept { observed },
+                ReachRequest::Reserve => ReachAnswer::Reserved {
+                    lifetime: Duration::from_secs(3600),
+                    limits: crate::wire::reach::SessionLimits::of(&Default::default()),
+                },
+                _ => ReachAnswer::Done,
+            };
+            asked.push(request.clone());
+            actions.extend(self.feed(Event::Answered {
+                peer,
+                request,
+                answer: Ok(answer),
+            }));
+        }
+        asked
+    }
+
+    /// A client with reservations at three of eight relays.
+    fn settled() -> Self {
+        let mut node = Self {
+            agent: agent(),
+            now: Instant::ZERO,
+            open: (1..=8).map(connection).collect(),
+        };
+        for _ in 0..5 {
+            node.now = node.now + Duration::from_secs(1);
+            let actions = node.look();
+            node.serve(actions);
+        }
+        assert_eq!(node.agent.relays().count(), 3);
+        node
+    }
+}
+
+#[test]
+fn a_client_learns_its_address_and_reserves_at_the_nearest_relays() {
+    let node = Node::settled();
+    assert_eq!(node.agent.observed(), [SocketAddr::from(([8, 8, 8, 8], 5000))]);
+    assert_eq!(node.agent.servers(), 8);
+    assert_eq!(node.agent.role(), Role::Client);
+}
+
+#[test]
+fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refreshes() {
+    let mut node = Node::settled();
+    let keeps = |asked: &[ReachRequest]| asked.iter().filter(|it| **it == ReachRequest::Keep).count();
+    let mut sent = 0;
+    while node.now < Instant::ZERO + Duration::from_secs(60) {
+        node.now = node
+            .agent
+            .poll_timeout()
+            .expect("refreshes are due")
+            .max(node.now);
+        let actions = node.feed(Event::Timeout);
+        sent += keeps(&node.serve(actions));
+    }
+    assert!((9..=12).contains(&sent), "{sent}");
+    let (relay, ..) = node.agent.relays().next().expect("it has three");
+    for missed in 1..=2 {
+        assert!(node.agent.has_reservation_at(&relay));
+        let actions = node.feed(Event::Answered {
+            peer: relay,
+            request: ReachRequest::Keep,
+            answer: Err(NoAnswer::Silent),
+        });
+        assert_eq!(actions.contains(&Action::Discard { relay }), missed == 2);
+    }
+    assert!(!node.agent.has_reservation_at(&relay));
+}
+
+#[test]
+fn a_server_whose_connection_has_ended_is_forgotten() {
+    let mut node = Node::settled();
+    node.open.truncate(5);
+    node.look();
+    assert_eq!(node.agent.servers(), 5);
+}
+
+#[test]
+fn a_change_of_the_network_voids_addresses_and_refreshes_reservations_at_once() {
+    let mut node = Node::settled();
+    let network = |changes, last| {
+        Event::LocalNetwork(LocalNetwork {
+            lan: vec![[192, 168, 1, last].into()],
+            changes,
+            ..LocalNetwork::default()
+        })
+    };
+    assert!(
+        !node.feed(network(1, 7)).contains(&Action::NetworkChanged),
+        "the first report"
+    );
+    assert!(node.feed(network(2, 8)).contains(&Action::NetworkChanged));
+    assert!(node.agent.observed().is_empty());
+    assert_eq!(node.agent.poll_timeout(), Some(node.now));
+}
+
+#[test]
+fn a_new_observed_host_refreshes_reservations_at_once() {
+    let mut node = Node::settled();
+    let mut actions = Vec::new();
+    for observer in &node.open {
+        node.agent
+            .vote(node.now, observer.at, ([9, 9, 9, 9], 5000).into(), &mut actions);
+    }
+    assert!(actions.contains(&Action::NetworkChanged));
+    let actions = node.feed(Event::Timeout);
+    let is_refresh = |action: &&Action| {
+        matches!(
+            action,
+            Action::Ask {
+                request: ReachRequest::Keep,
+                ..
+            }
+        )
+    };
+    assert_eq!(actions.iter().filter(is_refresh).count(), 3);
+}

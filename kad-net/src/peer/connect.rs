@@ -1,0 +1,196 @@
+//! Finds paths to a peer: direct ones, relayed ones, and better ones by hole punching (DCUtR).
+//!
+//! ```text
+//!   connect ─► dialer ─┬─ direct: the addresses of its peer record, in parallel ─► path
+//!                      └─ relayed: a circuit at one of its relays ─► handshake ──► path (relayed)
+//!                                                                        │
+//!                                  exchange of candidates, end to end ◄──┘
+//!                                                │
+//!                                   hole punching, both at once ─────────────────► path (punched)
+//! ```
+//!
+//! Direct and relayed paths are tried at the same time. The first one is used, and better ones replace it later. When
+//! the last path is lost, the end that dialled searches again.
+//!
+//! Peer records and relays can name addresses of third parties, so dials and hole-punching attempts to each host are
+//! limited. Only the host at which the relay sees the peer is punched. Private addresses are dialled only if a third
+//! party confirms that the peer is in the local network ([`AddressHints`]), and punched only if a relay sees both ends at
+//! one host.
+
+mod candidates;
+mod circuit;
+mod dialer;
+mod direct;
+mod error;
+mod hole_punch;
+mod limits;
+mod relayed;
+mod relays;
+
+use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kad_core::{Instant, NodeId};
+use tokio::sync::{Semaphore, watch};
+
+pub(crate) use self::dialer::update;
+
+use self::circuit::Circuits;
+use self::dialer::Search;
+use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
+use super::PeerNetwork;
+use super::reachability::ReachConfig;
+use super::reachability::circuits::RelayNotification;
+use super::session::connection::Connection;
+use super::session::connection::error::ConnectError;
+use super::session::connection::protocol::Protocol;
+use super::session::path::{Path, PathKind};
+use crate::mutex::Mutex;
+use crate::nat::rate_limit::TargetLimiter;
+use crate::quic::address::{QuicAddress, canonical};
+use crate::wire::Scope;
+use crate::wire::peer_record::PeerRecord;
+
+/// Concurrent requests of peers about candidates. Full: refused as busy.
+const MAX_ASKED: usize = 64;
+
+/// Addresses of a peer from third parties. Its own record could name any address in the reader's network.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AddressHints {
+    /// Local addresses at which the peer was discovered, for example over mDNS. They are dialled whatever its record
+    /// says. Only the first four private addresses count.
+    pub heard: Vec<SocketAddr>,
+    /// Hosts at which other nodes see the peer. If this node is seen at one of them too, both are behind one NAT, and
+    /// private addresses in the peer record are dialled.
+    pub hosts: Vec<IpAddr>,
+}
+
+/// The state of all searches for paths.
+pub(crate) struct Connector {
+    /// Whether this node is in the public internet, as far as it knows.
+    public: AtomicBool,
+    /// The search for each peer, at most one for each session.
+    searches: Mutex<HashMap<NodeId, Arc<Search>>>,
+    circuits: Arc<Circuits>,
+    dials: Mutex<TargetLimiter>,
+    attempts: Mutex<TargetLimiter>,
+    silences: Mutex<PunchBackoff>,
+    asked: Arc<Semaphore>,
+    /// Counts changes of the local network.
+    changes: watch::Sender<u64>,
+    /// The NAT mapping behaviour in tests.
+    #[cfg(test)]
+    class: Mutex<Option<crate::nat::observation::NatClass>>,
+}
+
+impl Connector {
+    pub(crate) fn new(config: &ReachConfig) -> Self {
+        Self {
+            public: AtomicBool::new(config.scope == Scope::Global),
+            searches: Mutex::default(),
+            circuits: Arc::default(),
+            dials: Mutex::new(dial_limiter()),
+            attempts: Mutex::new(attempt_limiter()),
+            silences: Mutex::default(),
+            asked: Arc::new(Semaphore::new(MAX_ASKED)),
+            changes: watch::Sender::new(0),
+            #[cfg(test)]
+            class: Mutex::default(),
+        }
+    }
+
+    /// Which addresses are accepted.
+    pub(crate) fn scope(&self) -> Scope {
+        match self.public.load(Ordering::Relaxed) {
+            true => Scope::Global,
+            false => Scope::Any,
+        }
+    }
+
+    /// The node moved from a private network to the internet, where third parties need protection.
+    pub(crate) fn went_public(&self) {
+        self.public.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether a host that another node named may be dialled now; if so, it counts.
+    pub(crate) fn may_dial(&self, now: Instant, to: IpAddr) -> bool {
+        let scope = self.scope();
+        // Private networks need no protection.
+        scope == Scope::Any || self.dials.lock().take(now, to, scope)
+    }
+
+    /// The local network has changed: all searches start again.
+    pub(crate) fn network_changed(&self) {
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+}
+
+/// Handles notifications of relays and requests of peers, until the transport closes.
+pub(crate) fn begin(network: &Arc<PeerNetwork>, config: &ReachConfig) {
+    let weak = Arc::downgrade(network);
+    let on_reach = move |asked| {
+        if let Some(network) = weak.upgrade() {
+            relayed::asked(&network, asked);
+        }
+    };
+    // This is the only handler.
+    let _ = network.sessions.on_reach.set(Box::new(on_reach));
+    if config.is_unattended() {
+        return;
+    }
+    let Some(mut arrivals) = network.reach.arrivals() else {
+        return;
+    };
+    let weak = Arc::downgrade(network);
+    tokio::spawn(async move {
+        while let Some(arrival) = arrivals.recv().await {
+            let Some(network) = weak.upgrade() else { break };
+            match arrival {
+                RelayNotification::Session(opened) => relayed::arrived(&network, opened),
+                RelayNotification::Go { relay, session, wait } => {
+                    network.connector.circuits.go(relay, session, wait);
+                }
+            }
+        }
+    });
+}
+
+/// A path that a peer has opened from this address.
+pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> Path {
+    if let Some(circuit) = network.connector.circuits.of(from) {
+        return circuit.path(network, false);
+    }
+    Path {
+        // The worst direct kind until the peer reports its own, so that no stream moves to it and back.
+        kind: PathKind::Punched,
+        relay: None,
+        remote: canonical(from),
+        dialled: false,
+        why: "punched through; the peer dialled".into(),
+        keep: None,
+    }
+}
+
+/// Connects to a peer over the existing path, or by its peer record.
+pub(crate) async fn connect(
+    network: &Arc<PeerNetwork>,
+    to: NodeId,
+    peer_record: &PeerRecord<QuicAddress>,
+    hints: &AddressHints,
+    protocol: Protocol,
+) -> Result<Connection, ConnectError> {
+    let guard = network.sessions.with(to)?;
+    // The search lasts while the session has connections.
+    let connection = guard.session().begin(protocol)?;
+    let mut pending = dialer::begin(network, to, peer_record, hints)?;
+    tokio::select! {
+        biased;
+        opened = guard.session().open(&connection) => opened.map(|()| connection),
+        reason = pending.failed() => Err(ConnectError::Unreachable { reason }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,351 @@
+//! Dials the addresses of a peer.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kad_core::NodeId;
+
+use super::AddressHints;
+use super::error::DialError;
+use crate::nat::candidates::{Candidate, CandidateKind, Meeting, is_local};
+use crate::peer::PeerNetwork;
+use crate::peer::session::PeerSession;
+use crate::peer::session::path::{Path, PathKind};
+use crate::quic::address::is_virtual;
+use crate::quic::address::{QuicAddress, canonical};
+use crate::quic::dial::{handshake, race, within_limits};
+use crate::quic::dual_stack::is_unroutable;
+use crate::quic::error::{QuicError, code};
+use crate::wire::Scope;
+use crate::wire::peer_record::PeerRecord;
+
+/// Delay before the next address is dialled too. Shorter than for DHT requests (RFC 8305, section 5, allows 100 ms), as
+/// a user waits and the addresses are few.
+const STAGGER: Duration = Duration::from_millis(100);
+
+/// Local addresses of a peer from mDNS: two interfaces with two address families. Further ones are ignored.
+const MAX_HEARD: usize = 4;
+
+/// An address to dial.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) address: SocketAddr,
+    pub(crate) kind: PathKind,
+    why: &'static str,
+}
+
+/// Dials all suitable addresses. The first one that reaches the peer becomes a path.
+pub(crate) async fn dial(
+    network: &Arc<PeerNetwork>,
+    session: &Arc<PeerSession>,
+    peer_record: &PeerRecord<QuicAddress>,
+    hints: &AddressHints,
+) -> Result<(), DialError> {
+    let targets = targets(network, session.peer, peer_record, hints);
+    if targets.is_empty() {
+        return Err(DialError::NoAddress);
+    }
+    let dialling = |target: Target| attempt(network, target.address, session.peer);
+    match race(targets, STAGGER, dialling).await {
+        Ok((target, connection)) => {
+            let path = Path {
+                kind: target.kind,
+                relay: None,
+                remote: target.address,
+                dialled: true,
+                why: target.why.into(),
+                keep: None,
+            };
+            match session.add_path(connection, path) {
+                true => Ok(()),
+                false => Err(DialError::TooMany),
+            }
+        }
+        Err(failures) => Err(explain(&failures)),
+    }
+}
+
+/// The failure that says most about the peer.
+fn explain(failures: &[(Target, QuicError)]) -> DialError {
+    let mut tried = failures.len();
+    let mut specific = None;
+    for (target, error) in failures {
+        match error {
+            QuicError::Closed => return DialError::Closed,
+            QuicError::WrongIdentity { .. } | QuicError::OtherNetwork => {
+                specific = Some(DialError::OtherNode { at: target.address });
+            }
+            QuicError::Ourselves | QuicError::NoSocket => tried -= 1,
+            _ => {}
+        }
+    }
+    specific.unwrap_or(DialError::NoAnswer { tried })
+}
+
+pub(crate) async fn attempt(
+    network: &PeerNetwork,
+    address: SocketAddr,
+    peer: NodeId,
+) -> Result<quinn::Connection, QuicError> {
+    let granted = {
+        let now = network.now();
+        network.connector.may_dial(now, address.ip())
+    };
+    if !granted {
+        return Err(QuicError::Unreachable {
+            reason: "the host was dialled too often".to_owned(),
+        });
+    }
+    let endpoint = network.transport.endpoint_for(address.ip());
+    shake_hands(network, endpoint, address, peer).await
+}
+
+/// Opens a path over this endpoint, within the handshake timeout.
+pub(crate) async fn shake_hands(
+    network: &PeerNetwork,
+    endpoint: Option<quinn::Endpoint>,
+    address: SocketAddr,
+    peer: NodeId,
+) -> Result<quinn::Connection, QuicError> {
+    let dialling = handshake(
+        &network.transport,
+        endpoint,
+        &network.setup.path,
+        address,
+        Some(peer),
+    );
+    let (connection, _) = within_limits(&network.transport, false, dialling).await?;
+    network.transport.counters.dialled.fetch_add(1, Ordering::Relaxed);
+    Ok(connection)
+}
+
+/// Closes an unnecessary connection.
+pub(crate) fn discard(connection: &quinn::Connection) {
+    connection.close(code::UNUSED, b"");
+}
+
+/// The addresses to dial, best first. Among addresses of one kind, that of an open DHT connection comes first, as all
+/// NATs in between let packets through.
+fn targets(
+    network: &PeerNetwork,
+    peer: NodeId,
+    peer_record: &PeerRecord<QuicAddress>,
+    hints: &AddressHints,
+) -> Vec<Target> {
+    let mut targets = Vec::new();
+    if let Some(link) = network.transport.pool.open(&peer) {
+        let address = link.link().at;
+        targets.push(Target {
+            address,
+            kind: PathKind::of_address(address),
+            why: "dialled where the two are connected already",
+        });
+    }
+    let network_report = network.reach.network_report();
+    let own = network_report.borrow().candidates();
+    let scope = network.connector.scope();
+    for target in of_peer_record(peer_record, hints, scope, &own) {
+        let ip = target.address.ip();
+        let known = targets.iter().any(|known| known.address == target.address);
+        if !(known || is_virtual(ip) || is_unroutable(ip)) {
+            targets.push(target);
+        }
+    }
+    // The DHT connection may use either address family.
+    targets.sort_by_key(|target| target.kind);
+    targets
+}
+
+/// Selects addresses: local ones from mDNS, then from the peer record verified ones, forwarded ports and, of a node in
+/// server mode, observed ones. Private addresses in the record count only if third parties see both nodes behind one
+/// NAT.
+fn of_peer_record(
+    peer_record: &PeerRecord<QuicAddress>,
+    hints: &AddressHints,
+    scope: Scope,
+    own: &[Candidate],
+) -> Vec<Target> {
+    let meeting = meeting(hints, scope, own);
+    let ranked = meeting.rank(&peer_record.candidates);
+    // An interface may have a public address, as with IPv6. It is listed separately if it is reachable.
+    let means_something = |candidate: &Candidate| {
+        scope == Scope::Any || candidate.kind != CandidateKind::Lan || meeting.is_together()
+    };
+    let ranked = ranked.into_iter().filter(means_something);
+    let target = |candidate: Candidate| {
+        let address = candidate.address;
+        let direct = if address.is_ipv4() {
+            PathKind::DirectV4
+        } else {
+            PathKind::DirectV6
+        };
+        let (kind, why) = match candidate.kind {
+            CandidateKind::Lan => (PathKind::Lan, "dialled in the network that both are in"),
+            CandidateKind::Verified => (direct, "dialled at an address that strangers reach"),
+            CandidateKind::Mapped => (
+                PathKind::Mapped,
+                "dialled at a port that the peer's router forwards",
+            ),
+            CandidateKind::Observed if peer_record.serves => (direct, "dialled where the peer is seen"),
+            CandidateKind::Observed | CandidateKind::Relayed => return None,
+        };
+        Some(Target { address, kind, why })
+    };
+    let heard = hints.heard.iter().take(MAX_HEARD);
+    let heard = heard
+        .map(|address| canonical(*address))
+        .filter(|address| is_local(address.ip()) && address.port() >= 1024)
+        .map(|address| Target {
+            address,
+            kind: PathKind::Lan,
+            why: "dialled where it was heard in the own network",
+        });
+    heard.chain(ranked.filter_map(target)).collect()
+}
+
+/// The observed hosts of both nodes, if third parties see them in one network.
+fn meeting(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeting {
+    let seen_at = own
+        .iter()
+        .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
+        .map(|candidate| candidate.address.ip());
+    let connector = seen_at.flat_map(|own_host| {
+        let hosts = hints.hosts.iter();
+        hosts.map(move |peer_host| Meeting {
+            scope,
+            own_host,
+            peer_host: *peer_host,
+        })
+    });
+    let mut together = connector.filter(Meeting::is_together);
+    // Two different hosts: without observations they are not in one network.
+    let [own_host, peer_host] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
+    together.next().unwrap_or(Meeting {
+        scope,
+        own_host,
+        peer_host,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn candidate(kind: CandidateKind, address: &str) -> Candidate {
+        Candidate {
+            address: address.parse().unwrap(),
+            kind,
+        }
+    }
+
+    fn told(
+        peer_record: &PeerRecord<QuicAddress>,
+        hints: &AddressHints,
+        own: &[Candidate],
+    ) -> Vec<(PathKind, String)> {
+        of_peer_record(peer_record, hints, Scope::Global, own)
+            .iter()
+            .map(|target| (target.kind, target.address.to_string()))
+            .collect()
+    }
+
+    #[test]
+    fn only_reachable_addresses_are_dialled() {
+        let candidates = vec![
+            candidate(CandidateKind::Observed, "8.8.8.8:4001"),
+            candidate(CandidateKind::Mapped, "8.8.8.8:4002"),
+            candidate(CandidateKind::Verified, "8.8.8.8:4003"),
+            candidate(CandidateKind::Verified, "[2001:db8::1]:4003"),
+            candidate(CandidateKind::Lan, "192.168.0.7:4001"),
+        ];
+        let mut peer_record = PeerRecord {
+            candidates,
+            ..PeerRecord::default()
+        };
+        let elsewhere = [candidate(CandidateKind::Observed, "9.9.9.9:1")];
+        let beside = [candidate(CandidateKind::Observed, "8.8.8.8:5001")];
+        let met_there = AddressHints {
+            hosts: vec!["8.8.8.8".parse().unwrap()],
+            ..AddressHints::default()
+        };
+        let expected = [
+            (PathKind::DirectV6, "[2001:db8::1]:4003".to_owned()),
+            (PathKind::DirectV4, "8.8.8.8:4003".to_owned()),
+            (PathKind::Mapped, "8.8.8.8:4002".to_owned()),
+        ];
+        assert_eq!(told(&peer_record, &met_there, &elsewhere), expected);
+        assert_eq!(
+            told(&peer_record, &met_there, &[]),
+            expected,
+            "who does not know where it is, is not beside anybody"
+        );
+        let lan = (PathKind::Lan, "192.168.0.7:4001".to_owned());
+        assert_eq!(told(&peer_record, &met_there, &beside)[0], lan);
+        // Two nodes in one IPv6 /64, one of them without IPv4.
+        let mut neighbour = PeerRecord {
+            candidates: vec![
+                candidate(CandidateKind::Observed, "[2001:db8::7]:4001"),
+                candidate(CandidateKind::Lan, "[fd00::7]:4001"),
+                candidate(CandidateKind::Lan, "[2001:db8::8]:4001"),
+            ],
+            ..PeerRecord::default()
+        };
+        let dual = [
+            beside[0],
+            candidate(CandidateKind::Observed, "[2001:db8::1]:5001"),
+        ];
+        let met_in_v6 = AddressHints {
+            hosts: vec!["2001:db8::7".parse().unwrap()],
+            ..AddressHints::default()
+        };
+        assert_eq!(told(&neighbour, &met_in_v6, &dual).len(), 2);
+        assert_eq!(
+            told(&neighbour, &met_in_v6, &elsewhere),
+            [],
+            "an address of an interface means nothing elsewhere"
+        );
+        neighbour.serves = true;
+        assert_eq!(told(&neighbour, &met_in_v6, &elsewhere)[0].0, PathKind::DirectV6);
+        peer_record.serves = true;
+        assert_eq!(
+            told(&peer_record, &met_there, &elsewhere).last().unwrap().1,
+            "8.8.8.8:4001"
+        );
+    }
+
+    /// The public address of a victim is no secret, so any record can claim to be behind the same router.
+    #[test]
+    fn a_peer_record_alone_causes_no_dial_in_the_local_network() {
+        let lan = |n: u8| candidate(CandidateKind::Lan, &format!("192.168.0.{n}:4001"));
+        let mut peer_record = PeerRecord {
+            candidates: (1..8).map(lan).collect(),
+            ..PeerRecord::default()
+        };
+        let own = [candidate(CandidateKind::Observed, "8.8.8.8:5001")];
+        for kind in [CandidateKind::Observed, CandidateKind::Verified] {
+            peer_record.candidates.push(candidate(kind, "8.8.8.8:4001"));
+        }
+        let dialled = told(&peer_record, &AddressHints::default(), &own);
+        assert_eq!(dialled, [(PathKind::DirectV4, "8.8.8.8:4001".to_owned())]);
+    }
+
+    #[test]
+    fn a_peer_discovered_in_the_local_network_is_dialled_only_at_private_addresses() {
+        let heard = [
+            "192.168.0.9:4001",
+            "8.8.8.8:4001",
+            "192.168.0.1:53",
+            "10.0.0.9:4001",
+            "10.0.0.8:4001",
+        ];
+        let hints = AddressHints {
+            heard: heard.map(|address| address.parse().unwrap()).to_vec(),
+            ..AddressHints::default()
+        };
+        let dialled = told(&PeerRecord::default(), &hints, &[]);
+        let lan = |address: &str| (PathKind::Lan, address.to_owned());
+        assert_eq!(dialled, [lan("192.168.0.9:4001"), lan("10.0.0.9:4001")]);
+    }
+}

@@ -1,0 +1,112 @@
+//! Selects the relays of a peer and their addresses.
+//!
+//! Both ends punch the address at which the relay sees the other one. So this node should connect to the relay in the
+//! address family that the peer uses there; over IPv6 there is usually no NAT. A peer record has the relay address that
+//! the peer uses. A peer with one address family alone adds the other address for nodes that have only that one.
+
+use std::net::{IpAddr, SocketAddr};
+
+use kad_core::Contact;
+
+use crate::nat::prefix::Family;
+use crate::quic::address::QuicAddress;
+use crate::transport::WireAddress as _;
+use crate::wire::peer_record::PeerRecord;
+
+/// The relays of a peer record, each in one address family. `leads` says whether this machine has a route. IPv6 comes
+/// first, as it is easiest to punch, and the families alternate, as one of them may be broken. Unreachable relays are
+/// left out.
+pub(crate) fn ways(
+    peer_record: &PeerRecord<QuicAddress>,
+    leads: impl Fn(IpAddr) -> bool,
+) -> Vec<Contact<QuicAddress>> {
+    let mut families = peer_record
+        .candidates
+        .iter()
+        .map(|candidate| Family::of(candidate.address.ip()));
+    // An IPv6 address may be without a route, but IPv4 addresses usually have one.
+    let peer_has = match families.all(|family| family == Family::V6) && !peer_record.candidates.is_empty() {
+        true => Family::V6,
+        false => Family::V4,
+    };
+    let (mut v6, mut v4) = (Vec::new(), Vec::new());
+    for relay in &peer_record.relays {
+        let usable = |socket: &&SocketAddr| leads(socket.ip());
+        let usable: Vec<SocketAddr> = relay.address.sockets().iter().filter(usable).copied().collect();
+        let of = |family| {
+            let fits = |socket: &&SocketAddr| Family::of(socket.ip()) == family;
+            usable.iter().filter(fits).copied().collect::<Vec<_>>()
+        };
+        for family in [peer_has, peer_has.other()] {
+            if let Some(address) = QuicAddress::new(&of(family)) {
+                let way = Contact::new(relay.id, address);
+                match family {
+                    Family::V6 => v6.push(way),
+                    Family::V4 => v4.push(way),
+                }
+                break;
+            }
+        }
+    }
+    let turns = v6.len().max(v4.len());
+    let in_turn = (0..turns).flat_map(|n| [v6.get(n), v4.get(n)]);
+    in_turn.flatten().cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::NodeId;
+
+    use super::*;
+    use crate::nat::candidates::{Candidate, CandidateKind};
+
+    fn peer_record(candidates: &[&str], relays: &[&str]) -> PeerRecord<QuicAddress> {
+        let observed = |address: &&str| Candidate {
+            address: address.parse().unwrap(),
+            kind: CandidateKind::Observed,
+        };
+        let relay = |(n, address): (usize, &&str)| {
+            let id = NodeId::from_limbs([n as u64 + 1, 0, 0, 0]);
+            Contact::new(id, address.parse().unwrap())
+        };
+        PeerRecord {
+            candidates: candidates.iter().map(observed).collect(),
+            relays: relays.iter().enumerate().map(relay).collect(),
+            ..PeerRecord::default()
+        }
+    }
+
+    fn told(peer_record: &PeerRecord<QuicAddress>, leads: impl Fn(IpAddr) -> bool) -> Vec<String> {
+        let ways = ways(peer_record, leads);
+        ways.iter().map(|way| way.address.to_string()).collect()
+    }
+
+    const V4: [&str; 3] = ["9.0.0.1:1", "9.0.0.2:1", "9.0.0.3:1"];
+
+    #[test]
+    fn relays_of_a_dual_stack_peer_begin_with_ipv6_and_alternate_the_families() {
+        let both = peer_record(
+            &["8.8.8.8:4001", "[2001:db8::1]:4001"],
+            &[V4[0], "[2001:db8:a::1]:1", V4[1], "[2001:db8:b::1]:1"],
+        );
+        let turns = ["[2001:db8:a::1]:1", V4[0], "[2001:db8:b::1]:1", V4[1]];
+        assert_eq!(told(&both, |_| true), turns);
+        assert_eq!(told(&both, |ip| ip.is_ipv4()), V4[..2]);
+        assert_eq!(told(&both, |ip| ip.is_ipv6()), [turns[0], turns[2]]);
+    }
+
+    #[test]
+    fn relays_are_dialled_in_the_address_family_of_the_peer_if_possible() {
+        let relays = ["9.0.0.1:1,[2001:db8:a::1]:1", "9.0.0.2:1,[2001:db8:b::1]:1"];
+        let v6 = ["[2001:db8:a::1]:1", "[2001:db8:b::1]:1"];
+        let only_v4 = peer_record(&["8.8.8.8:4001", "[fd00::7]:4001"], &relays);
+        let only_v6 = peer_record(&["[2001:db8::1]:4001"], &relays);
+        let unknown = peer_record(&[], &relays);
+        assert_eq!(told(&only_v4, |_| true), V4[..2]);
+        assert_eq!(told(&unknown, |_| true), V4[..2]);
+        assert_eq!(told(&only_v6, |_| true), v6);
+        assert_eq!(told(&only_v4, |ip| ip.is_ipv6()), v6);
+        assert_eq!(told(&only_v6, |ip| ip.is_ipv4()), V4[..2]);
+        assert!(told(&peer_record(&[], &V4), |ip| ip.is_ipv6()).is_empty());
+    }
+}

@@ -1,0 +1,462 @@
+//! Whole transports on hosts of the loopback network, of which some let in only those that they have sent to.
+
+mod limits;
+mod replays;
+
+use kad_core::Contact;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::*;
+use crate::nat::candidates::{Candidate, CandidateKind};
+use crate::nat::prefix::Family;
+use crate::nat::reachability::RoleChoice;
+use crate::nat::relay::RelayConfig;
+use crate::peer::reachability::ReachConfig;
+use crate::peer::reachability::tests::{config, dial, eventually, key, node, socket_of, soon, stands, wall};
+use crate::peer::session::listener::Listener;
+use crate::peer::session::path::{PathKind, PathReport};
+use crate::quic::QuicTransport;
+use crate::transport::Transport;
+
+fn attended(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
+    ReachConfig {
+        relay: Some(relay),
+        unattended: false,
+        ..config(role)
+    }
+}
+
+/// A relay that lets through what a test needs.
+fn wide() -> RelayConfig {
+    RelayConfig {
+        session_bytes: 64 << 20,
+        session_rate: 64 << 20,
+        rate: 64 << 20,
+        ..RelayConfig::default()
+    }
+}
+
+fn protocol() -> Protocol {
+    Protocol::new("test/echo").unwrap()
+}
+
+/// A relay, and two clients that have a reservation there and accept packets only from addresses they have sent to.
+struct World {
+    relay: Arc<QuicTransport>,
+    one: Arc<QuicTransport>,
+    other: Arc<QuicTransport>,
+    listener: Arc<Listener>,
+}
+
+impl World {
+    async fn new(first: u8, relay: RelayConfig) -> Self {
+        let client = || attended(RoleChoice::Client, relay.clone());
+        let server = attended(RoleChoice::Server, relay.clone());
+        let [relay, one, other] =
+            [(0, server), (1, client()), (2, client())].map(|(n, config)| node(first + n, config));
+        for client in [&one, &other] {
+            wall(client);
+            dial(client, &relay).await;
+            stands(client, "has a place", |network_report| {
+                network_report.relays.len() == 1
+            })
+            .await;
+        }
+        let listener = Arc::new(other.listen(protocol()).unwrap());
+        let echoing = listener.clone();
+        tokio::spawn(async move {
+            while let Some(connection) = echoing.accept().await {
+                tokio::spawn(async move {
+                    while let Ok(stream) = connection.accept().await {
+                        tokio::spawn(async move {
+                            let (mut read, mut write) = tokio::io::split(stream);
+                            tokio::io::copy(&mut read, &mut write).await?;
+                            write.shutdown().await
+                        });
+                    }
+                });
+            }
+        });
+        Self {
+            relay,
+            one,
+            other,
+            listener,
+        }
+    }
+
+    /// No packet passes between the two but through the relay.
+    fn bar(&self) {
+        for (from, to) in [(&self.one, &self.other), (&self.other, &self.one)] {
+            from.peers.sideband.between.barred.lock().push(socket_of(to).ip());
+        }
+    }
+
+    fn peer_record(&self) -> PeerRecord<QuicAddress> {
+        self.other.reach().network_report().borrow().peer_record()
+    }
+
+    /// The peer record of a node that cannot be dialled: it lists only relays.
+    fn peer_record_behind_nat(&self) -> PeerRecord<QuicAddress> {
+        PeerRecord {
+            candidates: Vec::new(),
+            ..self.peer_record()
+        }
+    }
+
+    async fn connect(&self) -> Connection {
+        self.connect_by(&self.peer_record()).await
+    }
+
+    /// A connection of two behind NATs that have punched through.
+    async fn punched(&self) -> Connection {
+        let connection = self.connect_by(&self.peer_record_behind_nat()).await;
+        path(&connection, "is direct", |report| {
+            report.kind == Some(PathKind::Punched)
+        })
+        .await;
+        connection
+    }
+
+    async fn connect_by(&self, peer_record: &PeerRecord<QuicAddress>) -> Connection {
+        let connecting = self.one.connect(self.other.local().id, peer_record, protocol());
+        soon(connecting).await.unwrap()
+    }
+}
+
+/// Sends the given number of bytes and gets them back.
+async fn echo(connection: &Connection, size: u32) {
+    let data: Vec<u8> = (0..size).map(|n| (n % 251) as u8).collect();
+    let (mut read, mut write) = tokio::io::split(connection.open().await.unwrap());
+    let writing = async {
+        write.write_all(&data).await.unwrap();
+        write.shutdown().await.unwrap();
+    };
+    let mut answer = Vec::new();
+    let (_, read) = soon(async { tokio::join!(writing, read.read_to_end(&mut answer)) }).await;
+    read.unwrap();
+    assert!(answer == data, "other bytes came back");
+}
+
+async fn path(connection: &Connection, what: &str, is_so: impl FnMut(&PathReport) -> bool) -> PathReport {
+    let mut path = connection.path();
+    let report = tokio::time::timeout(std::time::Duration::from_secs(60), path.wait_for(is_so)).await;
+    match report {
+        Ok(Ok(report)) => report.clone(),
+        _ => panic!("the path never {what}: {:?}", connection.path().borrow()),
+    }
+}
+
+#[tokio::test]
+async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
+    let world = World::new(121, wide()).await;
+    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
+    let first = connection.path().borrow().clone();
+    assert_eq!(
+        (first.kind, first.relay),
+        (Some(PathKind::Relayed), Some(world.relay.local().id)),
+        "{first:?}"
+    );
+    let (echoed, report) = tokio::join!(
+        echo(&connection, 1 << 20),
+        path(&connection, "is direct", |report| report.kind
+            == Some(PathKind::Punched))
+    );
+    let () = echoed;
+    assert!(report.why.contains("punched"), "{report:?}");
+    assert_eq!(report.remote, Some(socket_of(&world.other)));
+    echo(&connection, 100_000).await;
+    // The session is no longer needed, and its slot is free.
+    eventually("the session is over", || {
+        world.relay.quic_stats().relay.sessions == 0
+    })
+    .await;
+    assert_eq!(connection.path().borrow().kind, Some(PathKind::Punched));
+    let socket = world.other.quic_stats().socket;
+    assert!(socket.punches > 0, "{socket:?}");
+}
+
+#[tokio::test]
+async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
+    let mut narrow = wide();
+    narrow.session_bytes = 300_000;
+    let world = World::new(124, narrow).await;
+    world.bar();
+    let connection = world.connect().await;
+    echo(&connection, 1 << 20).await;
+    assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
+    assert!(
+        connection.path().borrow().changes > 3,
+        "{:?}",
+        connection.path().borrow()
+    );
+    let relayed = world.relay.quic_stats().relay;
+    assert!(relayed.bytes > 2 << 20, "{relayed:?}");
+}
+
+#[tokio::test]
+async fn a_relayed_path_reports_why_it_is_not_direct() {
+    let world = World::new(127, wide()).await;
+    world.bar();
+    let connection = world.connect().await;
+    let report = path(&connection, "is explained", |report| {
+        report.why.contains("no packet came through")
+    })
+    .await;
+    assert_eq!(report.kind, Some(PathKind::Relayed));
+    echo(&connection, 1000).await;
+}
+
+#[tokio::test]
+async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
+    let world = World::new(152, wide()).await;
+    world.bar();
+    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
+    path(&connection, "is explained", |report| {
+        report.why.contains("no packet came through")
+    })
+    .await;
+    // The session ends; the next one has a punch of its own, which has to wait.
+    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let best = guard.session().best().borrow().clone();
+    best.unwrap().connection.close(0u32.into(), b"");
+    guard.session().choose();
+    let peer = (world.other.local().id, Family::V4);
+    eventually("there is silence", || {
+        world
+            .one
+            .peers
+            .connector
+            .silences
+            .lock()
+            .until(world.one.peers.now(), &peer)
+            .is_some()
+    })
+    .await;
+    path(&connection, "is back", |report| report.kind.is_some()).await;
+    echo(&connection, 1000).await;
+    assert_eq!(world.relay.quic_stats().relay.sessions, 1);
+}
+
+#[tokio::test]
+async fn a_peer_that_can_be_dialled_is_dialled() {
+    let world = World::new(130, wide()).await;
+    world
+        .other
+        .peers
+        .sideband
+        .between
+        .walled
+        .store(false, std::sync::atomic::Ordering::Relaxed);
+    let connection = world.connect().await;
+    let report = path(&connection, "is direct", |report| {
+        report.kind == Some(PathKind::Lan)
+    })
+    .await;
+    assert_eq!(report.remote, Some(socket_of(&world.other)));
+    echo(&connection, 100_000).await;
+    // The next connection uses the path that there is.
+    let dialled = world.relay.quic_stats().relay.sessions;
+    let second = world.connect().await;
+    echo(&second, 1000).await;
+    assert!(world.relay.quic_stats().relay.sessions <= dialled);
+}
+
+#[tokio::test]
+async fn a_relay_reaches_the_holders_of_its_reservations_directly() {
+    let world = World::new(133, wide()).await;
+    let peer_record = world.peer_record();
+    assert_eq!(peer_record.relays[0].id, world.relay.local().id);
+    let connecting = world
+        .relay
+        .connect(world.other.local().id, &peer_record, protocol());
+    let connection = soon(connecting).await.unwrap();
+    assert_ne!(connection.path().borrow().kind, Some(PathKind::Relayed));
+    echo(&connection, 10_000).await;
+    assert_eq!(world.relay.quic_stats().relay.sessions, 0);
+}
+
+#[tokio::test]
+async fn streams_continue_after_a_lost_path_is_replaced() {
+    let world = World::new(136, wide()).await;
+    let connection = world.punched().await;
+    let (mut read, mut write) = tokio::io::split(soon(connection.open()).await.unwrap());
+    soon(write.write_all(b"before")).await.unwrap();
+    let mut word = [0; 6];
+    soon(read.read_exact(&mut word)).await.unwrap();
+    assert_eq!(&word, b"before");
+    let before = connection.path().borrow().changes;
+    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    for _ in 0..2 {
+        // Whatever the path is, it is cut.
+        let best = guard.session().best().borrow().clone();
+        if let Some(best) = best {
+            best.connection.close(0u32.into(), b"");
+        }
+    }
+    drop(guard);
+    soon(write.write_all(b"behind")).await.unwrap();
+    soon(read.read_exact(&mut word)).await.unwrap();
+    assert_eq!(&word, b"behind");
+    assert!(connection.path().borrow().changes > before);
+}
+
+#[tokio::test]
+async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_open() {
+    let world = World::new(156, wide()).await;
+    let connection = world.punched().await;
+    let (mut read, mut write) = tokio::io::split(soon(connection.open()).await.unwrap());
+    soon(write.write_all(b"before")).await.unwrap();
+    let mut word = [0; 6];
+    soon(read.read_exact(&mut word)).await.unwrap();
+    assert_eq!(&word, b"before");
+    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let direct = guard.session().best().borrow().clone().unwrap();
+    drop(guard);
+    world.bar();
+    soon(write.write_all(b"behind")).await.unwrap();
+    soon(read.read_exact(&mut word)).await.unwrap();
+    assert_eq!(&word, b"behind");
+    assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
+    assert!(
+        direct.connection.close_reason().is_none(),
+        "it was given up before QUIC did"
+    );
+}
+
+#[tokio::test]
+async fn both_may_connect_to_each_other_at_once() {
+    let world = World::new(139, wide()).await;
+    let back = world.one.listen(protocol()).unwrap();
+    let peer_record = world.one.reach().network_report().borrow().peer_record();
+    let peer_record_of_other = world.peer_record();
+    let there = world
+        .one
+        .connect(world.other.local().id, &peer_record_of_other, protocol());
+    let here = world
+        .other
+        .connect(world.one.local().id, &peer_record, protocol());
+    // The one must be looked at, or its connection waits in the queue.
+    let (there, here, accepted) = soon(async { tokio::join!(there, here, back.accept()) }).await;
+    let (there, here) = (there.unwrap(), here.unwrap());
+    echo(&there, 200_000).await;
+    let accepted = accepted.unwrap();
+    let stream = soon(here.open()).await.unwrap();
+    let (mut read, mut write) = tokio::io::split(stream);
+    soon(write.write_all(b"hello")).await.unwrap();
+    let mut heard = [0; 5];
+    let mut stream = soon(accepted.accept()).await.unwrap();
+    soon(stream.read_exact(&mut heard)).await.unwrap();
+    soon(stream.write_all(&heard)).await.unwrap();
+    soon(read.read_exact(&mut heard)).await.unwrap();
+    for connection in [&there, &here] {
+        path(connection, "is direct", |report| {
+            report.kind.is_some_and(|kind| kind != PathKind::Relayed)
+        })
+        .await;
+    }
+}
+
+async fn failure(node: &QuicTransport, to: NodeId, peer_record: &PeerRecord<QuicAddress>) -> String {
+    match soon(node.connect(to, peer_record, protocol())).await {
+        Err(error @ ConnectError::Unreachable { .. }) => error.to_string(),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_failed_connection_reports_the_reason() {
+    let one = node(142, attended(RoleChoice::Server, wide()));
+    let other = node(143, attended(RoleChoice::Server, wide()));
+    let nobody = key(144).node_id();
+    let nowhere = failure(&one, nobody, &PeerRecord::default()).await;
+    assert!(nowhere.contains("neither an address nor a relay"), "{nowhere}");
+
+    let at_other = PeerRecord {
+        candidates: vec![Candidate {
+            address: socket_of(&other),
+            kind: CandidateKind::Verified,
+        }],
+        ..PeerRecord::default()
+    };
+    let somebody_else = failure(&one, nobody, &at_other).await;
+    assert!(somebody_else.contains("another node answered"), "{somebody_else}");
+
+    let through_other = PeerRecord {
+        relays: vec![other.local()],
+        ..PeerRecord::default()
+    };
+    let no_place = failure(&one, nobody, &through_other).await;
+    assert!(no_place.contains("no reservation at this relay"), "{no_place}");
+
+    let gone = node(145, attended(RoleChoice::Server, wide()));
+    let contact = gone.local();
+    soon(gone.close()).await;
+    let peer_record = PeerRecord {
+        relays: vec![Contact::new(nobody, contact.address.clone())],
+        candidates: vec![Candidate {
+            address: socket_of(&gone),
+            kind: CandidateKind::Mapped,
+        }],
+        ..PeerRecord::default()
+    };
+    let silence = failure(&one, contact.id, &peer_record).await;
+    assert!(silence.contains("no answer from its address"), "{silence}");
+    assert!(silence.contains("the relay cannot be reached"), "{silence}");
+
+    let ourselves = soon(one.connect(one.local().id, &peer_record, protocol())).await;
+    assert_eq!(ourselves.unwrap_err(), ConnectError::Ourselves);
+    let unheard = Protocol::new("test/unheard").unwrap();
+    let refused = soon(one.connect(other.local().id, &at_other, unheard.clone())).await;
+    assert_eq!(
+        refused.unwrap_err(),
+        ConnectError::NotListening { protocol: unheard }
+    );
+    // The search for paths has ended.
+    eventually("nobody looks", || one.peers.connector.searches.lock().is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
+    let world = World::new(146, wide()).await;
+    let connection = world.connect().await;
+    echo(&connection, 1000).await;
+    world.other.silence();
+    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let begun = tokio::time::Instant::now();
+    loop {
+        let best = guard.session().best().borrow().clone();
+        let Some(best) = best else { break };
+        best.connection.close(0u32.into(), b"");
+        guard.session().choose();
+    }
+    drop(guard);
+    let error = soon(connection.closed()).await;
+    assert!(error.to_string().contains("not found again"), "{error}");
+    assert!(begun.elapsed() < std::time::Duration::from_secs(40));
+    drop(world.listener);
+}
+
+#[tokio::test]
+async fn closing_the_transport_ends_its_searches() {
+    let world = World::new(149, wide()).await;
+    world.other.silence();
+    let peer_record = world.peer_record();
+    let peer = world.other.local().id;
+    let connecting = world.one.connect(peer, &peer_record, protocol());
+    let closing = async {
+        eventually("it looks", || {
+            !world.one.peers.connector.searches.lock().is_empty()
+        })
+        .await;
+        world.one.close().await;
+    };
+    let begun = tokio::time::Instant::now();
+    let (connected, ()) = soon(async { tokio::join!(connecting, closing) }).await;
+    assert!(connected.is_err());
+    assert!(begun.elapsed() < std::time::Duration::from_secs(5));
+    eventually("nobody looks", || {
+        world.one.peers.connector.searches.lock().is_empty()
+    })
+    .await;
+}

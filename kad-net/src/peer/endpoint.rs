@@ -1,0 +1,94 @@
+//! How quinn is set up for connections by id.
+//!
+//! Each peer has one or more paths, which are QUIC connections of their own, and one QUIC connection for each
+//! application protocol, whose packets take the best path.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use quinn::{ClientConfig, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TransportConfig, VarInt};
+
+use super::congestion::PerPath;
+use super::session::windows::STREAM_WINDOW;
+use super::sideband::inboxes::ACCEPTING;
+use crate::quic::endpoint::{
+    CONNECTION_WINDOW, CRYPTO_BUFFER, DATAGRAM_BUFFER, INITIAL_RTT, RandomIds, SEND_WINDOW, Setup,
+};
+
+/// The configurations of connections by id.
+pub(crate) struct PeerSetup {
+    /// For paths. Connections that change their path have a transport configuration of their own.
+    pub(crate) path: ClientConfig,
+    /// For both types of inbound connections.
+    pub(crate) server: ServerConfig,
+}
+
+impl PeerSetup {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        let mut path = ClientConfig::new(setup.application_tls.clone());
+        path.transport_config(Arc::new(application_transport()));
+        path.token_store(Arc::new(NoneTokenStore));
+        path.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(ACCEPTING)).first()));
+        let mut server = setup.server.clone();
+        server.transport_config(Arc::new(data_transport(Arc::default())));
+        Self { path, server }
+    }
+}
+
+/// The QUIC configuration of paths at the dialling end.
+fn application_transport() -> TransportConfig {
+    let mut config = TransportConfig::default();
+    config
+        .max_concurrent_bidi_streams(FIRST_STREAMS.into())
+        .max_concurrent_uni_streams(0u32.into())
+        .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER))
+        .datagram_send_buffer_size(DATAGRAM_BUFFER)
+        .stream_receive_window(VarInt::from_u32(CONNECTION_WINDOW))
+        .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
+        .send_window(SEND_WINDOW)
+        .max_idle_timeout(Some(VarInt::from_u32(APPLICATION_IDLE_MS).into()))
+        .keep_alive_interval(Some(APPLICATION_KEEP_ALIVE))
+        .crypto_buffer_size(CRYPTO_BUFFER)
+        .initial_rtt(INITIAL_RTT)
+        .mtu_discovery_config(Some(MtuDiscoveryConfig::default()));
+    config
+}
+
+/// The configuration of connections that change their path. `paths` counts their paths.
+pub(crate) fn data_transport(paths: Arc<AtomicU64>) -> TransportConfig {
+    let mut config = application_transport();
+    config
+        .max_concurrent_bidi_streams(DATA_STREAMS.into())
+        .max_concurrent_uni_streams(DATA_STREAMS.into())
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
+        .receive_window(VarInt::from_u32(STREAM_WINDOW))
+        .send_window(DATA_SEND_WINDOW)
+        .max_idle_timeout(Some(VarInt::from_u32(DATA_IDLE_MS).into()))
+        .keep_alive_interval(Some(DATA_KEEP_ALIVE))
+        .congestion_controller_factory(Arc::new(PerPath(paths)));
+    config
+}
+
+/// Streams that a peer may open on a dialled path.
+const FIRST_STREAMS: u32 = 64;
+
+/// Idle timeout of a path in milliseconds: three keep-alives. The smaller value of both ends applies, so that of the
+/// dialling end.
+const APPLICATION_IDLE_MS: u32 = 15_000;
+
+/// Keep-alive interval of the dialling end. NATs keep a UDP mapping for at least 30 s.
+const APPLICATION_KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// Streams that a peer may open: a quarter more than it uses, as quinn grants new ones only in steps of an eighth.
+const DATA_STREAMS: u32 = 80;
+
+/// Unacknowledged bytes kept for one peer.
+const DATA_SEND_WINDOW: u64 = 2 * 1024 * 1024;
+
+/// Idle timeout in milliseconds of connections that change their path. The session ends them earlier if they have no
+/// path.
+const DATA_IDLE_MS: u32 = 180_000;
+
+/// Keep-alive interval of such connections. The path has keep-alives of its own.
+const DATA_KEEP_ALIVE: Duration = Duration::from_secs(30);

@@ -1,0 +1,66 @@
+//! The configuration of reachability checks and relaying.
+
+use std::time::Duration;
+
+use crate::nat::reachability::{Reachability, ReachabilityConfig, Role};
+use crate::nat::relay::RelayConfig;
+use crate::wire::Scope;
+
+/// How a node finds out whether it is reachable, and what it does for others.
+///
+/// The default is for private networks and tests: every node is in server mode from the start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReachConfig {
+    /// Which addresses count. In [`Scope::Global`] a node has to prove that unsolicited packets reach it before it
+    /// enters server mode.
+    pub scope: Scope,
+    /// The checks, and the choice between server and client mode.
+    pub reachability: ReachabilityConfig,
+    /// Limits on relaying in server mode; `None`: it does not relay.
+    pub relay: Option<RelayConfig>,
+    /// Whether it is the first node of a network, which enters server mode at once.
+    pub alone: bool,
+    /// Whether it makes no checks and no reservations, for a short-lived client. Default no.
+    pub quiet: bool,
+    /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
+    /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
+    pub keep: Duration,
+    /// Whether the test handles inbound circuits.
+    #[cfg(test)]
+    pub unattended: bool,
+}
+
+impl ReachConfig {
+    /// Whether the test handles inbound circuits.
+    #[cfg(not(test))]
+    pub(crate) const fn is_unattended(&self) -> bool {
+        false
+    }
+
+    /// Whether the test handles inbound circuits.
+    #[cfg(test)]
+    pub(crate) const fn is_unattended(&self) -> bool {
+        self.unattended
+    }
+
+    /// The role before any check.
+    pub(crate) fn first_role(&self) -> Role {
+        // The seed is not used.
+        Reachability::new(self.reachability.clone(), self.scope, self.alone, &[0; 32]).role()
+    }
+}
+
+impl Default for ReachConfig {
+    fn default() -> Self {
+        Self {
+            scope: Scope::Any,
+            reachability: ReachabilityConfig::default(),
+            relay: Some(RelayConfig::default()),
+            alone: false,
+            quiet: false,
+            keep: Duration::from_secs(15),
+            #[cfg(test)]
+            unattended: false,
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! What a node knows about its reachability, and its peer record.
+
+use std::net::SocketAddr;
+
+use kad_core::Contact;
+
+use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
+use crate::nat::observation::{Family, NatClass};
+use crate::nat::reachability::{ProbeProgress, Role};
+use crate::quic::address::QuicAddress;
+use crate::wire::peer_record::PeerRecord;
+
+/// Interface addresses in a peer record, one of each address family; others are left out.
+const MAX_LAN: usize = 2;
+
+/// What a node knows about its reachability.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NetworkReport {
+    /// Server or client mode.
+    pub role: Role,
+    /// Mapping behaviour of its IPv4 NAT.
+    pub class: NatClass,
+    /// The same for IPv6, which rarely has a NAT.
+    pub class_v6: NatClass,
+    /// Addresses that several peers observed, the most frequent first.
+    pub observed: Vec<SocketAddr>,
+    /// Addresses at which unsolicited packets arrived.
+    pub reachable: Vec<SocketAddr>,
+    /// The progress of the checks while there are none.
+    pub probe_progress: ProbeProgress,
+    /// Addresses that a router forwards.
+    pub mapped: Vec<SocketAddr>,
+    /// Addresses of its interfaces and sockets.
+    pub lan: Vec<SocketAddr>,
+    /// The relays with a reservation, nearest first; at most [`MAX_RESERVED`](crate::nat::reservations::MAX_RESERVED).
+    pub relays: Vec<Contact<QuicAddress>>,
+}
+
+impl NetworkReport {
+    pub(crate) const fn new(role: Role) -> Self {
+        Self {
+            role,
+            class: NatClass::Unknown,
+            class_v6: NatClass::Unknown,
+            observed: Vec::new(),
+            reachable: Vec::new(),
+            probe_progress: ProbeProgress::Unclear,
+            mapped: Vec::new(),
+            lan: Vec::new(),
+            relays: Vec::new(),
+        }
+    }
+
+    /// Mapping behaviour of the NAT in this address family.
+    pub(crate) const fn class_of(&self, family: Family) -> NatClass {
+        match family {
+            Family::V4 => self.class,
+            Family::V6 => self.class_v6,
+        }
+    }
+
+    /// Its candidate addresses, each once and with its best kind. At most [`MAX_CANDIDATES`], best first.
+    #[must_use]
+    pub fn candidates(&self) -> Vec<Candidate> {
+        let of = |list: &[SocketAddr], kind| {
+            let candidate = move |&address: &SocketAddr| Candidate { address, kind };
+            list.iter().map(candidate).collect::<Vec<_>>()
+        };
+        let proven = of(&self.reachable, CandidateKind::Verified);
+        let mapped = of(&self.mapped, CandidateKind::Mapped);
+        let observed = of(&self.observed, CandidateKind::Observed);
+        let mut lan = of(&self.lan, CandidateKind::Lan);
+        let known = |candidate: &Candidate| {
+            let mut others = proven.iter().chain(&mapped).chain(&observed);
+            others.any(|other| other.address == candidate.address)
+        };
+        lan.retain(|candidate| !known(candidate));
+        lan.truncate(MAX_LAN);
+        let mut all: Vec<Candidate> = Vec::new();
+        for candidate in lan.into_iter().chain(proven).chain(mapped).chain(observed) {
+            if all.len() < MAX_CANDIDATES && all.iter().all(|one| one.address != candidate.address) {
+                all.push(candidate);
+            }
+        }
+        all
+    }
+
+    /// The peer record of the node.
+    #[must_use]
+    pub fn peer_record(&self) -> PeerRecord<QuicAddress> {
+        PeerRecord {
+            candidates: self.candidates(),
+            // IPv4 counts, as IPv6 rarely has a NAT.
+            class: match self.class {
+                NatClass::Unknown => self.class_v6,
+                known => known,
+            },
+            relays: self.relays.clone(),
+            serves: self.role == Role::Server,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_record_names_each_address_once_and_as_the_best_that_it_is_known_for() {
+        let socket = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let network_report = NetworkReport {
+            observed: vec![socket("8.8.8.8:4001"), socket("8.8.8.8:4002")],
+            reachable: vec![socket("8.8.8.8:4002")],
+            mapped: vec![socket("8.8.8.8:4002"), socket("8.8.8.8:4003")],
+            lan: vec![
+                socket("8.8.8.8:4001"),
+                socket("192.168.0.7:4001"),
+                socket("10.0.0.1:4001"),
+                socket("10.0.0.2:4001"),
+            ],
+            ..NetworkReport::new(Role::Client)
+        };
+        let peer_record = network_report.peer_record();
+        let told: Vec<_> = peer_record
+            .candidates
+            .iter()
+            .map(|candidate| (candidate.kind, candidate.address.to_string()))
+            .collect();
+        let expected = [
+            (CandidateKind::Lan, "192.168.0.7:4001"),
+            (CandidateKind::Lan, "10.0.0.1:4001"),
+            (CandidateKind::Verified, "8.8.8.8:4002"),
+            (CandidateKind::Mapped, "8.8.8.8:4003"),
+            (CandidateKind::Observed, "8.8.8.8:4001"),
+        ];
+        assert_eq!(told, expected.map(|(kind, text)| (kind, text.to_owned())));
+        assert!(!peer_record.serves);
+        assert!(
+            PeerRecord::decode(&peer_record.encode().unwrap(), crate::wire::Scope::Any).unwrap()
+                == peer_record
+        );
+    }
+}

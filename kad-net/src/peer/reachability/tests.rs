@@ -1,0 +1,252 @@
+//! Whole transports on hosts of the loopback network, each a site of its own, and peers that follow a script.
+
+mod abuse;
+mod families;
+mod moves;
+mod reservations;
+mod roles;
+mod sessions;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
+
+use super::circuits::Opened;
+use super::client::ask;
+use super::{NetworkReport, ReachConfig};
+use crate::nat::agent::NoAnswer;
+use crate::nat::reachability::{ReachabilityConfig, RoleChoice};
+use crate::nat::relay::RelayConfig;
+use crate::peer::Hooks;
+use crate::peer::sideband::Sideband;
+use crate::quic::address::QuicAddress;
+use crate::quic::clock::Clock;
+use crate::quic::config::QuicLimits;
+use crate::quic::counters::SocketCounters;
+use crate::quic::endpoint::Setup;
+use crate::quic::pool::InUse;
+use crate::quic::socket::{self, DemuxSocket};
+use crate::quic::tasks::Tasks;
+use crate::quic::{QuicConfig, QuicTransport, dial};
+use crate::wire::Scope;
+use crate::wire::reach::{ReachAnswer, ReachRequest};
+use crate::{Transport, WireAddress};
+
+/// Long enough for a busy machine, and for checks that are seconds apart.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) fn network() -> NetworkId {
+    NetworkId::new("test", &Parameters::default())
+}
+
+pub(crate) fn host(n: u8) -> SocketAddr {
+    SocketAddr::from(([127, 0, n, 1], 0))
+}
+
+pub(crate) fn key(n: u8) -> Keypair {
+    Keypair::from_secret(&[n; 32])
+}
+
+/// A node has to prove itself, and does so quickly.
+pub(crate) fn config(role: RoleChoice) -> ReachConfig {
+    ReachConfig {
+        reachability: ReachabilityConfig {
+            role,
+            hold: Duration::from_millis(200),
+            presume: false,
+        },
+        keep: Duration::from_millis(300),
+        unattended: true,
+        ..ReachConfig::default()
+    }
+}
+
+/// The node on host `n`.
+pub(crate) fn node(n: u8, reach: ReachConfig) -> Arc<QuicTransport> {
+    let limits = QuicLimits {
+        path_timeout: Duration::from_secs(30),
+        ..QuicLimits::default()
+    };
+    let config = QuicConfig {
+        reach,
+        limits,
+        ..QuicConfig::new(key(n), network(), vec![host(n)])
+    };
+    Arc::new(QuicTransport::bind(config).unwrap())
+}
+
+pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
+    node(n, config(RoleChoice::Server))
+}
+
+/// Servers on these hosts, each of which has dialled the three behind it: helpers whose targets are known to them.
+async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
+    let all: Vec<_> = hosts.map(server).collect();
+    for (place, one) in all.iter().enumerate() {
+        for other in all.iter().cycle().skip(place + 1).take(3) {
+            dial(one, other).await;
+        }
+    }
+    // A node has no peers to ask until it has exchanged HELLO with them.
+    eventually("they say hello to each other", || {
+        all.iter().all(|one| one.quic_stats().reach_requests >= 3)
+    })
+    .await;
+    all
+}
+
+pub(crate) async fn dial(from: &QuicTransport, to: &QuicTransport) {
+    soon(from.identify(&to.local().address)).await.unwrap();
+}
+
+pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
+    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+}
+
+/// Waits until a node stands like that.
+pub(crate) async fn stands(
+    node: &QuicTransport,
+    what: &str,
+    is_so: impl FnMut(&NetworkReport) -> bool,
+) -> NetworkReport {
+    let mut network_report = node.reach().network_report();
+    let waited = tokio::time::timeout(PATIENCE, network_report.wait_for(is_so)).await;
+    match waited {
+        Ok(Ok(network_report)) => network_report.clone(),
+        _ => panic!("it never {what}: {:?}", node.reach()),
+    }
+}
+
+/// Waits until something that other tasks bring about is true.
+pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
+    let end = tokio::time::Instant::now() + PATIENCE;
+    while !is_true() {
+        assert!(tokio::time::Instant::now() < end, "never came true: {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
+/// Only hosts that the node has sent something to get through to it, as behind most NATs.
+pub(crate) fn wall(node: &QuicTransport) {
+    node.peers.sideband.between.walled.store(true, Relaxed);
+}
+
+async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
+    let linked = soon(dial::get_or_dial(&from.state, to)).await;
+    linked.map(|(link, _)| link).unwrap()
+}
+
+async fn question(
+    from: &QuicTransport,
+    to: &Contact<QuicAddress>,
+    request: &ReachRequest,
+) -> Result<ReachAnswer, NoAnswer> {
+    let link = link(from, to).await;
+    ask(&from.peers, &link, request, PATIENCE).await
+}
+
+pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {
+    node.local().address.sockets()[0]
+}
+
+/// A peer that gives scripted responses and initiates nothing.
+struct Scripted {
+    contact: Contact<QuicAddress>,
+    sideband: Arc<Sideband>,
+    endpoint: quinn::Endpoint,
+    _tasks: Tasks,
+}
+
+/// What a peer answers to a request that came from somewhere; `None`: nothing, ever.
+type Script = Arc<dyn Fn(&ReachRequest, SocketAddr, &Arc<Sideband>) -> Option<ReachAnswer> + Send + Sync>;
+
+impl Scripted {
+    fn new(n: u8, script: Script) -> Self {
+        let (counters, tasks) = (Arc::new(SocketCounters::default()), Tasks::new());
+        let hooks = Arc::new(Hooks::new(counters.clone(), Clock::new()));
+        let sideband = hooks.sideband.clone();
+        let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
+        let socket = socket::open(host(n)).unwrap();
+        let socket = DemuxSocket::wrap(socket, counters, hooks, tasks.token().unwrap());
+        let endpoint = setup.endpoint(socket.unwrap()).unwrap();
+        let address = QuicAddress::from(endpoint.local_addr().unwrap());
+        let (accepting, speaking) = (endpoint.clone(), sideband.clone());
+        tokio::spawn(async move {
+            while let Some(incoming) = accepting.accept().await {
+                let (script, sideband) = (script.clone(), speaking.clone());
+                tokio::spawn(async move {
+                    let connection = incoming.await.ok()?;
+                    loop {
+                        let (send, recv) = connection.accept_bi().await.ok()?;
+                        let from = connection.remote_address();
+                        tokio::spawn(one(script.clone(), sideband.clone(), from, send, recv));
+                    }
+                    #[expect(unreachable_code, reason = "says what the block is")]
+                    Some(())
+                });
+            }
+        });
+        Self {
+            contact: Contact::new(key(n).node_id(), address),
+            sideband,
+            endpoint,
+            _tasks: tasks,
+        }
+    }
+}
+
+impl Drop for Scripted {
+    fn drop(&mut self) {
+        self.endpoint.close(0u32.into(), b"");
+    }
+}
+
+async fn one(
+    script: Script,
+    sideband: Arc<Sideband>,
+    from: SocketAddr,
+    mut send: quinn::SendStream,
+    mut recv: quinn::RecvStream,
+) -> Option<()> {
+    let mut frame = Bytes::from(recv.read_to_end(1 << 20).await.ok()?);
+    if frame.split_to(1)[0] != 2 {
+        return None;
+    }
+    let request = ReachRequest::decode(&frame, Scope::Any).ok()?;
+    match script(&request, from, &sideband) {
+        Some(answer) => {
+            send.write_all(&answer.encode(&request).ok()?).await.ok()?;
+            send.finish().ok()
+        }
+        None => {
+            send.stopped().await.ok()?;
+            None
+        }
+    }
+}
+
+/// A server that reports each peer's true address and does not relay.
+fn honest(observed: SocketAddr) -> ReachAnswer {
+    ReachAnswer::Hello {
+        observed,
+        serves: true,
+        relays: false,
+        also: None,
+    }
+}
+
+/// The ids of the relays of a node.
+pub(crate) fn relays(network_report: &NetworkReport) -> Vec<NodeId> {
+    network_report.relays.iter().map(|relay| relay.id).collect()
+}
+
+async fn arrival(arrivals: &mut tokio::sync::mpsc::Receiver<super::RelayNotification>) -> Opened {
+    match soon(arrivals.recv()).await {
+        Some(super::RelayNotification::Session(opened)) => opened,
+        other => panic!("no session: {other:?}"),
+    }
+}

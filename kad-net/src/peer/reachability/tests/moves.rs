@@ -1,0 +1,378 @@
+//! Peers that change address, and on-path attackers that fake a change by forwarding packets from another address.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::net::UdpSocket;
+
+use super::*;
+use crate::Reply;
+use crate::peer::reachability::circuits::{meet, open};
+use crate::wire::reach::ReachRefusal;
+
+/// What an on-path attacker does with the QUIC packets of a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Theft {
+    /// Nothing.
+    None,
+    /// Every one is sent on from the address of a victim, and does not come from the client.
+    All,
+    /// Every other one.
+    EveryOther,
+    /// Every one comes twice, first from the victim's address.
+    Twice,
+}
+
+/// A router with one address inside, which forwards to one server, from one address outside at a time. It can also
+/// forward packets from the address of a victim, which receives the resulting traffic.
+struct Router {
+    inside: UdpSocket,
+    server: SocketAddr,
+    outside: Mutex<Arc<UdpSocket>>,
+    client: Mutex<Option<SocketAddr>>,
+    victim: UdpSocket,
+    theft: Mutex<Theft>,
+    /// Packets that were stolen, and their bytes.
+    stolen: [AtomicUsize; 2],
+}
+
+impl Router {
+    /// Inside on host `first`, outside on the next one, and the victim on the one after.
+    async fn new(first: u8, server: SocketAddr) -> Arc<Self> {
+        let socket = async |n| UdpSocket::bind(host(n)).await.unwrap();
+        let router = Arc::new(Self {
+            inside: socket(first).await,
+            server,
+            outside: Mutex::new(Arc::new(socket(first + 1).await)),
+            client: Mutex::new(None),
+            victim: socket(first + 2).await,
+            theft: Mutex::new(Theft::None),
+            stolen: Default::default(),
+        });
+        router.clone().let_back_in();
+        tokio::spawn(router.clone().let_out());
+        router
+    }
+
+    fn contact(&self, server: &QuicTransport) -> Contact<QuicAddress> {
+        Contact::new(server.id, QuicAddress::from(self.inside.local_addr().unwrap()))
+    }
+
+    fn outside(&self) -> Arc<UdpSocket> {
+        self.outside.lock().unwrap().clone()
+    }
+
+    /// Where the client is for others.
+    fn address(&self) -> SocketAddr {
+        self.outside().local_addr().unwrap()
+    }
+
+    /// It has another address from now on, and what comes to the old one is lost.
+    async fn rebind(self: &Arc<Self>, n: u8) {
+        *self.outside.lock().unwrap() = Arc::new(UdpSocket::bind(host(n)).await.unwrap());
+        self.clone().let_back_in();
+    }
+
+    fn steal(&self, theft: Theft) {
+        *self.theft.lock().unwrap() = theft;
+    }
+
+    async fn let_out(self: Arc<Self>) {
+        let (mut buffer, mut seen) = (vec![0; 70_000], 0_u64);
+        while let Ok((size, from)) = self.inside.recv_from(&mut buffer).await {
+            *self.client.lock().unwrap() = Some(from);
+            let packet = &buffer[..size];
+            // Of a connection that stands: short headers (RFC 9000, section 17.3).
+            let is_quic = packet[0] & 0xc0 == 0x40;
+            seen += u64::from(is_quic);
+            let theft = *self.theft.lock().unwrap();
+            let stolen = match theft {
+                Theft::None => false,
+                Theft::All | Theft::Twice => is_quic,
+                Theft::EveryOther => is_quic && seen.is_multiple_of(2),
+            };
+            if stolen {
+                self.stolen[0].fetch_add(1, Ordering::Relaxed);
+                self.stolen[1].fetch_add(size, Ordering::Relaxed);
+                let _ = self.victim.send_to(packet, self.server).await;
+            }
+            if !stolen || theft == Theft::Twice {
+                let _ = self.outside().send_to(packet, self.server).await;
+            }
+        }
+    }
+
+    fn let_back_in(self: Arc<Self>) {
+        let outside = self.outside();
+        tokio::spawn(async move {
+            let mut buffer = vec![0; 70_000];
+            while let Ok((size, from)) = outside.recv_from(&mut buffer).await {
+                let client = *self.client.lock().unwrap();
+                if let (Some(client), true) = (
+                    client,
+                    from == self.server && Arc::ptr_eq(&outside, &self.outside()),
+                ) {
+                    let _ = self.inside.send_to(&buffer[..size], client).await;
+                }
+            }
+        });
+    }
+
+    /// What has come to the victim since this was asked last.
+    fn at_victim(&self) -> Vec<Vec<u8>> {
+        let mut buffer = vec![0; 70_000];
+        let mut all = Vec::new();
+        while let Ok((size, from)) = self.victim.try_recv_from(&mut buffer) {
+            assert_eq!(from, self.server, "somebody else was told of the victim");
+            all.push(buffer[..size].to_vec());
+        }
+        all
+    }
+}
+
+/// A relay, a client that has its reservation there through a router, and another one; and the client's connection.
+struct World {
+    relay: Arc<QuicTransport>,
+    client: Arc<QuicTransport>,
+    other: Arc<QuicTransport>,
+    router: Arc<Router>,
+    link: InUse,
+}
+
+impl World {
+    /// Takes six hosts.
+    async fn new(first: u8) -> Self {
+        Self::with(first, config(RoleChoice::Client)).await
+    }
+
+    async fn with(first: u8, clients: ReachConfig) -> Self {
+        let relay = node(first, config(RoleChoice::Server));
+        let [client, other] = [first + 1, first + 2].map(|n| node(n, clients.clone()));
+        let router = Router::new(first + 3, socket_of(&relay)).await;
+        let link = link(&client, &router.contact(&relay)).await;
+        dial(&other, &relay).await;
+        for one in [&client, &other] {
+            stands(one, "has a place", |network_report| {
+                network_report.relays.len() == 1
+            })
+            .await;
+        }
+        Self {
+            relay,
+            client,
+            other,
+            router,
+            link,
+        }
+    }
+
+    async fn open(&self) -> Opened {
+        let relay = self.relay.local();
+        soon(open(&self.other.peers, &relay, self.client.id))
+            .await
+            .unwrap()
+    }
+
+    /// The client's connection, as the relay has it.
+    fn leg(&self) -> InUse {
+        self.relay.state.pool.open(&self.client.id).unwrap()
+    }
+
+    async fn ask(&self, request: &ReachRequest) -> Result<ReachAnswer, NoAnswer> {
+        soon(ask(&self.client.peers, &self.link, request, PATIENCE)).await
+    }
+}
+
+/// Makes a client's packets come from a victim's address, while all nodes do what could direct traffic at the victim.
+async fn led_astray(first: u8, theft: Theft) {
+    let world = World::new(first).await;
+    let World {
+        relay,
+        client,
+        other,
+        router,
+        ..
+    } = &world;
+    let mut arrivals = client.reach().sessions.intercept();
+    let opened = world.open().await;
+    let arrived = arrival(&mut arrivals).await;
+    let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
+    let leg = world.leg();
+    assert_eq!(leg.link().at, genuine);
+    // The client is reported to be in both IP families, and the relay is about to pass that on.
+    relay.peers.connector.went_public();
+    let said = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
+    let said = Contact::new(client.id, said);
+
+    router.steal(theft);
+    let mut came = Vec::new();
+    let mut led = 0;
+    // A client that wants a session, one that only sends requests, and another one that wants both to meet, all the
+    // time.
+    let asking = {
+        let (client, link, other) = (client.clone(), world.link.clone(), other.local().id);
+        let to_contact = router.contact(relay);
+        tokio::spawn(async move {
+            let request = ReachRequest::Open { to: other };
+            let asked = ask(&client.peers, &link, &request, PATIENCE);
+            let rpc = client.request(&to_contact, Bytes::from_static(b"who is there"));
+            tokio::join!(asked, rpc)
+        })
+    };
+    let inbound = soon(relay.accept()).await.unwrap();
+    assert_eq!(
+        inbound.from.address.sockets(),
+        [genuine],
+        "it would be told to others"
+    );
+    let _met = soon(meet(&other.peers, &opened)).await;
+    eventually("a victim has got what was the client's", || {
+        // Others receive the proven address, or none while the client has to connect again.
+        assert!(relay.proven(&said).is_none_or(|told| told == genuine.into()));
+        if leg.link().connection.remote_address() == victim {
+            led += 1;
+        }
+        came.extend(router.at_victim());
+        led >= 20 && came.len() >= 2
+    })
+    .await;
+    // What is forwarded goes to where the client was proven to be.
+    let before = client.quic_stats().socket.relayed;
+    for _ in 0..5 {
+        other
+            .peers
+            .sideband
+            .send_relayed(opened.route.virtual_address(), b"\x40 a datagram");
+    }
+    eventually("it comes through", || {
+        client.quic_stats().socket.relayed == before + 5
+    })
+    .await;
+    // A peer that opens a session meanwhile is given no other host.
+    let second = world.open().await;
+    assert_eq!(second.peer_host, genuine.ip());
+
+    router.steal(Theft::None);
+    // The honest connection goes on.
+    inbound.reply.send(Bytes::from_static(b"it is us")).await;
+    let (asked, answered) = soon(asking).await.unwrap();
+    assert_eq!(answered.unwrap().frame, "it is us");
+    match asked {
+        Ok(ReachAnswer::Opened { seen, .. }) => assert_eq!(seen, genuine),
+        other => assert_eq!(other, Err(NoAnswer::Refused(ReachRefusal::AddressChanged))),
+    }
+    let hello = world.ask(&ReachRequest::Hello).await;
+    assert!(matches!(hello, Ok(ReachAnswer::Hello { .. })), "{hello:?}");
+    assert!(!leg.link().has_moved() && leg.link().connection.close_reason().is_none());
+
+    // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
+    came.extend(router.at_victim());
+    let ours: Vec<_> = came.iter().filter(|packet| packet[0] & 0x40 == 0).collect();
+    assert!(ours.is_empty(), "the victim was sent {ours:?}");
+    let [packets, bytes] = [0, 1].map(|n| router.stolen[n].load(Ordering::Relaxed));
+    let sent: usize = came.iter().map(Vec::len).sum();
+    assert!(
+        sent <= 3 * bytes + packets * 1500,
+        "{sent} bytes for {bytes} in {packets} packets"
+    );
+    assert!(!relay.peers.sideband.between.has_sent_to(victim));
+    drop((opened, second, arrived));
+}
+
+#[tokio::test]
+async fn spoofing_the_source_of_all_packets_of_a_peer_redirects_only_that_connection() {
+    led_astray(190, Theft::All).await;
+}
+
+#[tokio::test]
+async fn spoofing_the_source_of_every_other_packet_of_a_peer_proves_no_address() {
+    led_astray(200, Theft::EveryOther).await;
+}
+
+#[tokio::test]
+async fn racing_the_packets_of_a_peer_from_another_address_proves_no_address() {
+    led_astray(210, Theft::Twice).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
+    let world = World::new(220).await;
+    let World {
+        relay,
+        client,
+        other,
+        router,
+        ..
+    } = &world;
+    let mut arrivals = client.reach().sessions.intercept();
+    let opened = world.open().await;
+    let arrived = arrival(&mut arrivals).await;
+    for n in [226, 227, 228] {
+        router.rebind(n).await;
+        let second = soon(open(&client.peers, &router.contact(relay), other.id)).await;
+        let second = second.expect("it connects again and repeats its request");
+        assert_eq!(second.seen, router.address());
+        assert_eq!(world.leg().link().at, router.address());
+        // The session that was there before goes on.
+        let heard = client.quic_stats().socket.relayed;
+        eventually("it comes through", || {
+            let to = opened.route.virtual_address();
+            other.peers.sideband.send_relayed(to, b"\x40 a datagram");
+            client.quic_stats().socket.relayed > heard
+        })
+        .await;
+    }
+    let over = tokio::time::timeout(Duration::from_secs(2), arrived.over());
+    assert!(over.await.is_err(), "the session ended with the old connection");
+}
+
+#[tokio::test]
+async fn a_session_end_follows_its_peer_without_a_request() {
+    let world = World::new(230).await;
+    let mut arrivals = world.client.reach().sessions.intercept();
+    let opened = world.open().await;
+    let _arrived = arrival(&mut arrivals).await;
+    world.router.rebind(236).await;
+    let heard = world.client.quic_stats().socket.relayed;
+    // It sends keep-alives, like every node with a reservation.
+    eventually("what is forwarded comes to the new address", || {
+        let virtual_address = opened.route.virtual_address();
+        world
+            .other
+            .peers
+            .sideband
+            .send_relayed(virtual_address, b"\x40 a datagram");
+        world.client.quic_stats().socket.relayed > heard
+    })
+    .await;
+    assert_eq!(world.leg().link().at, world.router.address());
+}
+
+#[tokio::test]
+async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
+    let patient = ReachConfig {
+        keep: 10 * PATIENCE,
+        ..config(RoleChoice::Client)
+    };
+    let world = World::with(30, patient).await;
+    let doubts = &world.client.peers.sessions;
+    let asked = || world.relay.quic_stats().reach_requests;
+    for n in [37, 38] {
+        world.router.rebind(n).await;
+        let before = asked();
+        doubts.report_silence();
+        eventually("the relay is told", || asked() > before).await;
+        eventually("it has heard of it", || {
+            let leg = world.relay.state.pool.open(&world.client.id);
+            leg.is_some_and(|leg| leg.link().at == world.router.address())
+        })
+        .await;
+    }
+    // However often, there is one refresh in two seconds. A new connection causes a few requests more.
+    let before = asked();
+    for _ in 0..1000 {
+        doubts.report_silence();
+        tokio::task::yield_now().await;
+    }
+    assert!(asked() <= before + 6);
+}

@@ -1,0 +1,313 @@
+//! Tests of which nodes detect that they are reachable.
+
+use super::*;
+use crate::nat::reachability::Role;
+use crate::wire::reach::ReachRefusal;
+
+#[tokio::test]
+async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
+    let all: Vec<_> = (1..5).map(|n| node(n, ReachConfig::default())).collect();
+    for (place, one) in all.iter().enumerate() {
+        for other in &all[place + 1..] {
+            dial(one, other).await;
+        }
+    }
+    // One that came later and asks has had its answers, so the others had their time, too.
+    let asking = node(5, config(RoleChoice::Client));
+    dial(&asking, &all[0]).await;
+    stands(&asking, "has a place", |network_report| {
+        network_report.relays.len() == 1
+    })
+    .await;
+    for one in &all {
+        let network_report = one.reach().network_report().borrow().clone();
+        assert_eq!(network_report.role, Role::Server);
+        assert!(network_report.relays.is_empty());
+        assert!(network_report.peer_record().serves);
+    }
+    for silent in &all[1..] {
+        assert_eq!(silent.quic_stats().reach_requests, 0);
+    }
+}
+
+#[tokio::test]
+async fn only_peers_that_a_node_has_dialled_are_asked() {
+    let subject = node(6, config(RoleChoice::Client));
+    let caller = server(7);
+    dial(&caller, &subject).await;
+    let dialled = server(8);
+    dial(&subject, &dialled).await;
+    stands(&subject, "has a place", |network_report| {
+        network_report.relays.len() == 1
+    })
+    .await;
+    assert_eq!(caller.quic_stats().reach_requests, 0);
+}
+
+#[tokio::test]
+async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
+    let quiet = node(
+        9,
+        ReachConfig {
+            quiet: true,
+            ..config(RoleChoice::Client)
+        },
+    );
+    let left_alone = server(155);
+    dial(&quiet, &left_alone).await;
+    // One that came later and asks has had its answers.
+    let (asked, asking) = (server(156), node(157, config(RoleChoice::Client)));
+    dial(&asking, &asked).await;
+    stands(&asking, "has a place", |network_report| {
+        network_report.relays.len() == 1
+    })
+    .await;
+    assert_eq!(left_alone.quic_stats().reach_requests, 0);
+    assert!(quiet.reach().network_report().borrow().relays.is_empty());
+}
+
+#[tokio::test]
+async fn strangers_that_call_make_a_node_serve() {
+    let subject = node(10, config(RoleChoice::Auto));
+    assert_eq!(subject.reach().network_report().borrow().role, Role::Client);
+    let callers: Vec<_> = (11..14).map(|n| node(n, ReachConfig::default())).collect();
+    for caller in &callers[..2] {
+        dial(caller, &subject).await;
+    }
+    // Twice from one host is once.
+    let again = node(11, ReachConfig::default());
+    dial(&again, &subject).await;
+    assert_eq!(subject.reach().network_report().borrow().reachable, []);
+    dial(&callers[2], &subject).await;
+    let network_report = stands(&subject, "serves", |network_report| {
+        network_report.role == Role::Server
+    })
+    .await;
+    assert_eq!(network_report.reachable, [socket_of(&subject)]);
+    // From now on it tells others that it does.
+    let hello = question(&again, &subject.local(), &ReachRequest::Hello).await;
+    let observed = socket_of(&again);
+    assert_eq!(
+        hello,
+        Ok(ReachAnswer::Hello {
+            observed,
+            serves: true,
+            relays: true,
+            also: None
+        })
+    );
+}
+
+#[tokio::test]
+async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
+    let subject = node(15, config(RoleChoice::Auto));
+    let callers: Vec<_> = (16..20).map(|n| node(n, ReachConfig::default())).collect();
+    for caller in &callers {
+        dial(&subject, caller).await;
+        // Another node on the same host.
+        let host = node(
+            socket_of(caller)
+                .ip()
+                .to_string()
+                .split('.')
+                .nth(2)
+                .unwrap()
+                .parse()
+                .unwrap(),
+            ReachConfig::default(),
+        );
+        dial(&host, &subject).await;
+    }
+    // One stranger more is not enough for a proof, but its call is heard after theirs.
+    let last = node(20, ReachConfig::default());
+    dial(&last, &subject).await;
+    let hello = question(&last, &subject.local(), &ReachRequest::Hello).await;
+    assert!(
+        matches!(hello, Ok(ReachAnswer::Hello { serves: false, .. })),
+        "{hello:?}"
+    );
+    assert_eq!(subject.reach().network_report().borrow().reachable, []);
+}
+
+#[tokio::test]
+async fn probes_of_nodes_that_it_never_contacted_make_a_node_serve() {
+    let helpers = servers(21..29).await;
+    let subject = node(30, config(RoleChoice::Auto));
+    dial(&subject, &helpers[0]).await;
+    dial(&subject, &helpers[4]).await;
+    let network_report = stands(&subject, "serves", |network_report| {
+        network_report.role == Role::Server
+    })
+    .await;
+    assert_eq!(network_report.reachable, [socket_of(&subject)]);
+    assert!(subject.quic_stats().socket.probes >= 3);
+    // It needs no relay any more.
+    stands(&subject, "gives its places up", |network_report| {
+        network_report.relays.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
+    // The node knows none of the targets of the three.
+    let helpers = servers(141..153).await;
+    let subject = node(40, config(RoleChoice::Auto));
+    wall(&subject);
+    for helper in helpers.iter().step_by(4) {
+        dial(&subject, helper).await;
+    }
+    let network_report = stands(&subject, "has three places", |network_report| {
+        network_report.relays.len() == 3
+    })
+    .await;
+    assert_eq!(network_report.role, Role::Client);
+    // Probes of two checks were kept out by the wall; it is still no server.
+    eventually("probes were sent", || subject.quic_stats().socket.strays >= 6).await;
+    let network_report = subject.reach().network_report().borrow().clone();
+    assert_eq!(
+        (network_report.role, network_report.reachable.len()),
+        (Role::Client, 0)
+    );
+    let peer_record = network_report.peer_record();
+    assert_eq!((peer_record.serves, peer_record.relays.len()), (false, 3));
+    for relay in &peer_record.relays {
+        let contact = helpers
+            .iter()
+            .map(|helper| helper.local())
+            .find(|contact| contact.id == relay.id);
+        assert_eq!(contact.unwrap().address, relay.address);
+    }
+}
+
+#[tokio::test]
+async fn liars_among_the_observers_are_outvoted() {
+    let lie: SocketAddr = "127.9.9.9:9".parse().unwrap();
+    let liars: Vec<_> = (41..43)
+        .map(|n| Scripted::new(n, Arc::new(move |_, _, _| Some(honest(lie)))))
+        .collect();
+    let fair: Vec<_> = (43..49)
+        .map(|n| Scripted::new(n, Arc::new(|_, from, _| Some(honest(from)))))
+        .collect();
+    let subject = node(49, config(RoleChoice::Client));
+    for peer in liars.iter().chain(&fair) {
+        link(&subject, &peer.contact).await;
+    }
+    let network_report = stands(&subject, "is seen", |network_report| {
+        network_report.class == crate::nat::observation::NatClass::EndpointIndependent
+    })
+    .await;
+    assert_eq!(network_report.observed, [socket_of(&subject)]);
+}
+
+#[tokio::test]
+async fn another_network_voids_what_was_proven_in_the_old_one() {
+    let subject = node(50, config(RoleChoice::Auto));
+    let callers: Vec<_> = (51..54).map(|n| node(n, ReachConfig::default())).collect();
+    // The first report to a node does not count as a change.
+    subject.reach().network_changed(vec![host(50).ip()]);
+    for caller in &callers {
+        dial(caller, &subject).await;
+    }
+    stands(&subject, "serves", |network_report| {
+        network_report.role == Role::Server
+    })
+    .await;
+    subject.reach().network_changed(vec![host(51).ip()]);
+    let network_report = stands(&subject, "only asks", |network_report| {
+        network_report.role == Role::Client
+    })
+    .await;
+    assert_eq!(network_report.reachable, []);
+}
+
+#[tokio::test]
+async fn a_port_mapping_is_reported_as_such() {
+    let subject = node(55, ReachConfig::default());
+    let mapped: Vec<SocketAddr> = (1..=40).map(|port| ([8, 8, 8, 8], 4000 + port).into()).collect();
+    subject.reach().set_mapped(mapped.clone());
+    let network_report = stands(&subject, "is mapped", |network_report| {
+        !network_report.mapped.is_empty()
+    })
+    .await;
+    assert_eq!(network_report.mapped, mapped[..16]);
+}
+
+#[tokio::test]
+async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
+    // All see the node at an address of a router, and have it probed there by others; a router brings the probes in.
+    let outside: SocketAddr = "127.0.170.9:4444".parse().unwrap();
+    let inside: Arc<std::sync::OnceLock<SocketAddr>> = Arc::default();
+    let hellos = Arc::new(std::sync::atomic::AtomicU64::new(0));
+    let probers: Arc<Vec<Scripted>> = Arc::new(
+        (163..167)
+            .map(|n| Scripted::new(n, Arc::new(|_, _, _| None)))
+            .collect(),
+    );
+    let script = || -> Script {
+        let (inside, hellos, probers) = (inside.clone(), hellos.clone(), probers.clone());
+        Arc::new(move |request, _, _| match request {
+            ReachRequest::Hello => {
+                hellos.fetch_add(1, Relaxed);
+                Some(honest(outside))
+            }
+            ReachRequest::Check { address, nonce } => {
+                // Each nonce is heard of one of them: which, decides its first byte.
+                let prober = &probers[usize::from(nonce[0]) % probers.len()];
+                if *address == outside {
+                    let packet = crate::peer::sideband::Packet::Probe { nonce: *nonce };
+                    prober.sideband.send(*inside.get()?, packet);
+                }
+                Some(ReachAnswer::Done)
+            }
+            _ => None,
+        })
+    };
+    let helpers: Vec<_> = (167..171).map(|n| Scripted::new(n, script())).collect();
+    let subject = node(171, config(RoleChoice::Auto));
+    inside.set(socket_of(&subject)).unwrap();
+    for helper in &helpers {
+        link(&subject, &helper.contact).await;
+    }
+    let network_report = stands(&subject, "serves", |network_report| {
+        network_report.role == Role::Server
+    })
+    .await;
+    assert_eq!(network_report.reachable, [outside]);
+    // Every peer has exchanged HELLO by then, and is not asked again for minutes.
+    let before = hellos.load(Relaxed);
+    eventually("the NAT is reminded", || hellos.load(Relaxed) >= before + 3).await;
+}
+
+#[tokio::test]
+async fn a_relay_that_becomes_a_client_drops_its_reservations() {
+    let relay = node(183, config(RoleChoice::Auto));
+    relay.reach().network_changed(vec![host(183).ip()]);
+    let callers: Vec<_> = (184..187).map(|n| node(n, ReachConfig::default())).collect();
+    for caller in &callers {
+        dial(caller, &relay).await;
+    }
+    stands(&relay, "serves", |network_report| {
+        network_report.role == Role::Server
+    })
+    .await;
+    let reserved = question(&callers[0], &relay.local(), &ReachRequest::Reserve).await;
+    assert!(
+        matches!(reserved, Ok(ReachAnswer::Reserved { .. })),
+        "{reserved:?}"
+    );
+    let kept = question(&callers[0], &relay.local(), &ReachRequest::Keep).await;
+    assert!(matches!(kept, Ok(ReachAnswer::Kept { .. })), "{kept:?}");
+    relay.reach().network_changed(vec![host(184).ip()]);
+    stands(&relay, "only asks", |network_report| {
+        network_report.role == Role::Client
+    })
+    .await;
+    let none = Err(NoAnswer::Refused(ReachRefusal::NoReservation));
+    let to = callers[0].local().id;
+    let opened = question(&callers[1], &relay.local(), &ReachRequest::Open { to }).await;
+    assert_eq!(opened, none);
+    let kept = question(&callers[0], &relay.local(), &ReachRequest::Keep).await;
+    assert_eq!(kept, none);
+    assert_eq!(relay.quic_stats().relay.reservations, 0);
+}

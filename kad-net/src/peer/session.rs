@@ -1,0 +1,414 @@
+//! The paths to one peer, and the application connections over them.
+//!
+//! ```text
+//!   Connection ─┐                         ┌─ path: relayed      closed when unused
+//!   Connection ─┼─ PeerSession ─ the best ┼─ path: punched  ◄── in use
+//!   Stream ─────┘      │                  └─ path: ...
+//!                      └─ maintain: one task with all timers
+//! ```
+//!
+//! Each path is a QUIC connection of its own, which either end has dialled. `peer/connect` adds paths
+//! ([`PeerSession::add_path`]); they are removed when they die or a better one is in use. Connections follow the best
+//! path ([`PeerSession::best`]).
+//!
+//! Both ends choose the best path by the same rule: by its kind, which the dialling end reports; of two paths of one
+//! kind, the newer one. If both ends dialled at the same time, the dial of the lower id wins. Only the lower id closes
+//! unused paths at once, so that the two ends do not close each other's choice.
+
+pub(crate) mod accept;
+mod all;
+pub(crate) mod connection;
+pub(crate) mod header;
+pub(crate) mod listener;
+mod maintain;
+pub(crate) mod path;
+mod paths;
+pub(crate) mod windows;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kad_core::{NodeId, Source};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use self::connection::{ConnectError, Connection, ConnectionError, Protocol, State};
+use self::header::{Answer, ConnectionId, Header};
+use self::path::{Path, PathReport};
+use crate::quic::error::code;
+
+pub(crate) use self::all::PeerSessions;
+pub(crate) use self::paths::LivePath;
+pub(crate) use self::windows::Window;
+
+use self::windows::Windows;
+use crate::mutex::Mutex;
+
+/// Connections with one peer, inbound ones included. Full: a further one is refused.
+pub(crate) const MAX_CONNECTIONS: usize = 32;
+
+/// Concurrent paths to one peer: one of each kind, and replacements. Full: the oldest unused one is closed, or the new
+/// one.
+const MAX_PATHS: usize = 8;
+
+/// Two dials in opposite directions within this time count as simultaneous, as in the pool.
+const SIMULTANEOUS: Duration = Duration::from_secs(2);
+
+/// The best path, if there is one.
+pub(crate) type Best = watch::Receiver<Option<Arc<LivePath>>>;
+
+/// The session with one peer.
+pub(crate) struct PeerSession {
+    pub(crate) peer: NodeId,
+    /// The host or relay from which the peer has opened the session, and when; `None` if this node has.
+    inbound: Option<(Source, Instant)>,
+    pub(crate) all: Arc<PeerSessions>,
+    inner: Mutex<Inner>,
+    best: watch::Sender<Option<Arc<LivePath>>>,
+    report: watch::Sender<PathReport>,
+    needs_path: watch::Sender<bool>,
+    healthy: watch::Sender<bool>,
+    /// The flow-control windows of its connections.
+    pub(crate) windows: Windows,
+    /// The peer has asked for a connection.
+    connected: Notify,
+    /// Wakes the maintenance task.
+    news: Notify,
+}
+
+struct Inner {
+    paths: Vec<Arc<LivePath>>,
+    /// Paths so far; the number of the next one.
+    numbered: u64,
+    connections: HashMap<ConnectionId, Arc<State>>,
+    /// Guards of tasks that connect or search for a path.
+    guards: usize,
+    pathless_since: Option<Instant>,
+    unused_since: Option<Instant>,
+    /// No path or connection is accepted any more.
+    ended: bool,
+}
+
+/// Keeps a session open.
+pub(crate) struct SessionGuard(Arc<PeerSession>);
+
+impl SessionGuard {
+    pub(crate) const fn session(&self) -> &Arc<PeerSession> {
+        &self.0
+    }
+}
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        self.0.inner.lock().guards -= 1;
+        self.0.news.notify_one();
+    }
+}
+
+impl PeerSession {
+    fn new(peer: NodeId, caller: Option<Source>, all: Arc<PeerSessions>) -> Arc<Self> {
+        Arc::new(Self {
+            peer,
+            inbound: caller.map(|caller| (caller, Instant::now())),
+            windows: all.windows.of_another(),
+            all,
+            inner: Mutex::new(Inner {
+                paths: Vec::new(),
+                numbered: 0,
+                connections: HashMap::new(),
+                guards: 0,
+                pathless_since: None,
+                unused_since: None,
+                ended: false,
+            }),
+            best: watch::Sender::new(None),
+            report: watch::Sender::new(PathReport::of_none("no path yet: looking for one", 0)),
+            needs_path: watch::Sender::new(false),
+            healthy: watch::Sender::new(false),
+            connected: Notify::new(),
+            news: Notify::new(),
+        })
+    }
+
+    /// Keeps the session until the guard is dropped; `None` if it has ended.
+    fn guard(self: &Arc<Self>) -> Option<SessionGuard> {
+        let mut inner = self.inner.lock();
+        if inner.ended {
+            return None;
+        }
+        inner.guards += 1;
+        Some(SessionGuard(self.clone()))
+    }
+
+    /// The best path and its changes; `None` while there is none.
+    pub(crate) fn best(&self) -> Best {
+        self.best.subscribe()
+    }
+
+    /// Whether connections need a path. The search for paths continues while this is true.
+    pub(crate) fn needs_path(&self) -> watch::Receiver<bool> {
+        self.needs_path.subscribe()
+    }
+
+    /// Whether there is a path that is not suspect. While there is none, another one is searched. Changes are reported
+    /// within a second.
+    pub(crate) fn healthy(&self) -> watch::Receiver<bool> {
+        self.healthy.subscribe()
+    }
+
+    /// The current value of [`healthy`](Self::healthy).
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.best.borrow().as_ref().is_some_and(|best| !best.is_suspect())
+    }
+
+    pub(crate) fn report(&self) -> watch::Receiver<PathReport> {
+        self.report.subscribe()
+    }
+
+    /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
+    /// closed.
+    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, path: Path) -> bool {
+        let Some(alive) = self.all.token() else {
+            connection.close(code::SHUTDOWN, b"");
+            return false;
+        };
+        let dialled = path.dialled;
+        let live = {
+            let mut inner = self.inner.lock();
+            inner.drop_dead();
+            let full = inner.paths.len() >= MAX_PATHS && !inner.make_room(self.best.borrow().as_ref());
+            if inner.ended || full {
+                drop(inner);
+                connection.close(code::BUSY, b"");
+                return false;
+            }
+            inner.numbered += 1;
+            let live = Arc::new(LivePath::new(connection, path, inner.numbered));
+            inner.paths.push(live.clone());
+            live
+        };
+        if dialled {
+            tokio::spawn(accept::report_kind(live.clone(), alive.clone()));
+        }
+        tokio::spawn(accept::serve(self.clone(), live, alive));
+        self.news.notify_one();
+        // The caller may use it at once.
+        self.choose();
+        true
+    }
+
+    /// A path died or became unused.
+    pub(crate) fn wake(&self) {
+        self.news.notify_one();
+    }
+
+    /// The local network has changed. All paths are suspect, so that any new one is preferred.
+    pub(crate) fn suspect_paths(&self) {
+        for path in &self.inner.lock().paths {
+            path.mark_suspect();
+        }
+        self.choose();
+    }
+
+    /// Adds a connection, which needs a path from now on. Dropping it closes it at both ends.
+    ///
+    /// # Errors
+    /// [`ConnectError::TooMany`], [`ConnectError::Closed`].
+    pub(crate) fn begin(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
+        let state = self.take_in(self.all.draw_id(), protocol, true)?;
+        Ok(Connection::new(state))
+    }
+
+    /// Opens it over the best path, or the first one found within `QuicLimits::path_timeout`.
+    ///
+    /// # Errors
+    /// The refusal of the peer. The connection is removed then.
+    pub(crate) async fn open(&self, connection: &Connection) -> Result<(), ConnectError> {
+        let (state, protocol) = (connection.state(), connection.protocol().clone());
+        let header = Header::Connect {
+            id: state.id,
+            protocol: protocol.clone(),
+        };
+        let mut best = self.best();
+        let mut ended = state.ended();
+        let deadline = self.all.stream_deadline;
+        let alive = self.all.token().ok_or(ConnectError::Closed)?;
+        // Its handshake runs at the same time.
+        tokio::spawn(state.clone().run(alive, None));
+        loop {
+            let path = tokio::select! {
+                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
+                path = some_path(&mut best) => path,
+            };
+            let answer = tokio::select! {
+                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
+                // Repeated over the better path; the id shows that it is the same connection.
+                () = another_path(&mut best, &path) => continue,
+                answer = tokio::time::timeout(deadline, accept::ask(&path, &header)) => answer,
+            };
+            let Ok(answer) = answer else {
+                if path.is_suspect() {
+                    // The path is silent. It recovers or ends, or another one is found.
+                    continue;
+                }
+                // The peer may have accepted it, and has to learn that it is closed.
+                self.forget(state, ConnectionError::ClosedHere);
+                return Err(ConnectError::Unreachable {
+                    reason: "the peer did not answer when it was asked for a connection".to_owned(),
+                });
+            };
+            let error = match answer {
+                Ok(Some(Answer::Accepted)) => {
+                    return match tokio::time::timeout(deadline, state.quic()).await {
+                        Ok(Ok(_)) => Ok(()),
+                        Ok(Err(error)) => Err(ConnectError::of_end(error)),
+                        Err(_) => Err(ConnectError::Unreachable {
+                            reason: "the peer was reached, but no connection was made".to_owned(),
+                        }),
+                    };
+                }
+                Ok(Some(Answer::NotListening)) => ConnectError::NotListening { protocol },
+                Ok(Some(Answer::Busy)) => ConnectError::Busy,
+                Ok(None) => ConnectError::Unreachable {
+                    reason: "the peer does not understand what it was asked".to_owned(),
+                },
+                Err(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::BUSY => {
+                    ConnectError::Busy
+                }
+                Err(_) => {
+                    self.news.notify_one();
+                    another_path(&mut best, &path).await;
+                    continue;
+                }
+            };
+            self.forget(state, ConnectionError::ClosedHere);
+            return Err(error);
+        }
+    }
+
+    /// The connection with this id.
+    pub(crate) fn connection(&self, id: &ConnectionId) -> Option<Arc<State>> {
+        self.inner.lock().connections.get(id).cloned()
+    }
+
+    /// The same, as soon as the peer has requested it.
+    pub(crate) async fn asked(&self, id: &ConnectionId) -> Arc<State> {
+        loop {
+            let connected = self.connected.notified();
+            tokio::pin!(connected);
+            // Enabled first, so that no notification is missed.
+            connected.as_mut().enable();
+            if let Some(state) = self.connection(id) {
+                return state;
+            }
+            connected.await;
+        }
+    }
+
+    /// A peer requests a connection.
+    pub(crate) fn connected(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
+        if let Some(state) = self.connection(&id) {
+            // Repeated over another path.
+            return if !state.dialled && state.protocol == protocol {
+                Answer::Accepted
+            } else {
+                Answer::Busy
+            };
+        }
+        let Some(listener) = self.all.listener(&protocol) else {
+            return Answer::NotListening;
+        };
+        let is_closed = listener.is_closed();
+        let Ok(place) = listener.try_reserve_owned() else {
+            return if is_closed {
+                Answer::NotListening
+            } else {
+                Answer::Busy
+            };
+        };
+        let Some(alive) = self.all.token() else {
+            return Answer::Busy;
+        };
+        match self.take_in(id, protocol, false) {
+            Ok(state) => {
+                tokio::spawn(state.run(alive, Some(place)));
+                self.connected.notify_waiters();
+                Answer::Accepted
+            }
+            Err(_) => Answer::Busy,
+        }
+    }
+
+    /// Ends and removes a connection.
+    pub(crate) fn forget(&self, state: &Arc<State>, error: ConnectionError) {
+        state.end(error);
+        let mut inner = self.inner.lock();
+        let Some(known) = inner.connections.get(&state.id) else {
+            return;
+        };
+        if !Arc::ptr_eq(known, state) {
+            return;
+        }
+        inner.connections.remove(&state.id);
+        drop(inner);
+        self.news.notify_one();
+    }
+
+    /// The peer's node has shut down, so no other path leads to its connections.
+    pub(crate) fn peer_has_shut_down(&self) {
+        let connections: Vec<_> = self.inner.lock().connections.values().cloned().collect();
+        for state in connections {
+            self.forget(&state, ConnectionError::ClosedByPeer);
+        }
+    }
+
+    fn take_in(
+        self: &Arc<Self>,
+        id: ConnectionId,
+        protocol: Protocol,
+        dialled: bool,
+    ) -> Result<Arc<State>, ConnectError> {
+        let mut inner = self.inner.lock();
+        if inner.ended {
+            return Err(ConnectError::Closed);
+        }
+        if inner.connections.len() >= MAX_CONNECTIONS || inner.connections.contains_key(&id) {
+            return Err(ConnectError::TooMany);
+        }
+        let state = State::new(id, protocol, dialled, self.clone());
+        inner.connections.insert(id, state.clone());
+        inner.unused_since = None;
+        // Sent under the lock, so that the latest value is the last one.
+        self.needs_path.send_replace(true);
+        drop(inner);
+        Ok(state)
+    }
+}
+
+/// Waits for the best path. Never resolves once the session is dropped.
+pub(crate) async fn some_path(best: &mut Best) -> Arc<LivePath> {
+    match best.wait_for(Option::is_some).await.map(|path| path.clone()) {
+        Ok(Some(path)) => path,
+        _ => std::future::pending().await,
+    }
+}
+
+/// Waits until the best path differs from this one, or none is left.
+pub(crate) async fn another_path(best: &mut Best, than: &LivePath) {
+    let other = |path: &Option<Arc<LivePath>>| path.as_ref().is_none_or(|path| path.number != than.number);
+    if best.wait_for(other).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Waits for the end of a connection. Returns the reason.
+pub(crate) async fn ended_with(ended: &mut watch::Receiver<Option<ConnectionError>>) -> ConnectionError {
+    match ended.wait_for(Option::is_some).await.map(|error| error.clone()) {
+        Ok(Some(error)) => error,
+        _ => ConnectionError::TransportClosed,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,182 @@
+//! Serves paths that peers open, and the QUIC connections of applications over them.
+//!
+//! ```text
+//!   first byte 0x02 ─► requests about NAT traversal (CANDIDATES)
+//!   first byte 0x03 ─► CONNECT ─► a listener      KNOWN, PATH
+//!   all else ────────► reset, and counted
+//! ```
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use quinn::{Connection, RecvStream, SendStream, VarInt};
+
+use super::header::{Answer, ConnectionId, Header, NoHeader, STREAM_APPLICATION};
+use super::path::Path;
+use super::{LivePath, PeerSession};
+use crate::peer::PeerNetwork;
+use crate::quic::error::code;
+use crate::quic::tasks::TaskToken;
+
+/// The first byte of a stream with a request about NAT traversal.
+pub(crate) const STREAM_REACH: u8 = 0x02;
+
+/// A request about NAT traversal on a path; its first byte is already read.
+pub(crate) struct ReachStream {
+    pub(crate) session: Arc<PeerSession>,
+    pub(crate) path: Arc<LivePath>,
+    pub(crate) send: SendStream,
+    pub(crate) recv: RecvStream,
+}
+
+/// Handles such requests. Called on the task that serves the path, so it must not wait.
+pub(crate) type OnReach = Box<dyn Fn(ReachStream) + Send + Sync>;
+
+/// Accepts the QUIC connection of an application connection, once the peer has requested that.
+pub(crate) async fn accept_carrier(
+    network: &Arc<PeerNetwork>,
+    connection: Connection,
+    peer: kad_core::NodeId,
+    id: ConnectionId,
+) {
+    // The path and the request on it may arrive a moment later.
+    let from = network.transport.source(connection.remote_address().ip());
+    let guard = network.sessions.with_caller(peer, from);
+    let asked = async {
+        match &guard {
+            Ok(guard) => Some(guard.session().asked(&id).await),
+            Err(_) => None,
+        }
+    };
+    match tokio::time::timeout(network.transport.limits.stream_deadline, asked).await {
+        Ok(Some(state)) if !state.dialled => state.set_quic(connection),
+        _ => {
+            network.transport.counters.refused.fetch_add(1, Relaxed);
+            connection.close(code::UNKNOWN_CONNECTION, b"");
+        }
+    }
+}
+
+/// Accepts a path from an authenticated peer.
+pub(crate) fn accepted(
+    network: &Arc<PeerNetwork>,
+    connection: Connection,
+    peer: kad_core::NodeId,
+    mut path: Path,
+) {
+    let place = network
+        .paths
+        .take(network.transport.source(connection.remote_address().ip()));
+    let from = network.transport.source(path.remote.ip());
+    let Some((place, Ok(guard))) = place.map(|place| (place, network.sessions.with_caller(peer, from)))
+    else {
+        network.transport.counters.refused.fetch_add(1, Relaxed);
+        connection.close(code::BUSY, b"");
+        return;
+    };
+    path.keep = Some(Box::new((place, path.keep.take())));
+    network.transport.counters.accepted.fetch_add(1, Relaxed);
+    if !guard.session().add_path(connection, path) {
+        network.transport.counters.refused.fetch_add(1, Relaxed);
+    }
+}
+
+/// Serves a path until it ends.
+pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<LivePath>, alive: TaskToken) {
+    let connection = path.connection.clone();
+    loop {
+        tokio::select! {
+            accepted = connection.accept_bi() => {
+                let Ok((send, recv)) = accepted else { break };
+                tokio::spawn(take_stream(session.clone(), path.clone(), send, recv, alive.clone()));
+            }
+            // Datagrams are only pings.
+            datagram = connection.read_datagram() => if datagram.is_err() { break },
+        }
+    }
+    if let Some(quinn::ConnectionError::ApplicationClosed(close)) = connection.close_reason()
+        && close.error_code == code::SHUTDOWN
+    {
+        session.peer_has_shut_down();
+    }
+    session.wake();
+}
+
+/// Reads the type of a stream, within the deadline. The limit on open streams bounds the number of these tasks.
+async fn take_stream(
+    session: Arc<PeerSession>,
+    path: Arc<LivePath>,
+    mut send: SendStream,
+    mut recv: RecvStream,
+    _alive: TaskToken,
+) {
+    let beginning = async {
+        let mut kind = [0];
+        recv.read_exact(&mut kind).await?;
+        match kind[0] {
+            STREAM_APPLICATION => Header::read(&mut recv).await.map(Some),
+            STREAM_REACH => Ok(None),
+            _ => Err(NoHeader::Refused(code::UNKNOWN_STREAM)),
+        }
+    };
+    let header = match tokio::time::timeout(session.all.stream_deadline, beginning).await {
+        Ok(Ok(Some(header))) => header,
+        Ok(Ok(None)) => {
+            match session.all.on_reach.get() {
+                Some(on_reach) => on_reach(ReachStream {
+                    session: session.clone(),
+                    path,
+                    send,
+                    recv,
+                }),
+                None => refuse(&session, &mut send, &mut recv, code::UNKNOWN_STREAM),
+            }
+            return;
+        }
+        Ok(Err(NoHeader::Refused(code))) => return refuse(&session, &mut send, &mut recv, code),
+        Ok(Err(NoHeader::Gone)) => return refuse(&session, &mut send, &mut recv, code::CANCELLED),
+        Err(_) => return refuse(&session, &mut send, &mut recv, code::TOO_SLOW),
+    };
+    let answer = match header {
+        Header::Connect { id, protocol } => session.connected(id, protocol),
+        Header::Known { id } => match session.connection(&id) {
+            Some(_) => Answer::Accepted,
+            None => Answer::NotListening,
+        },
+        Header::Path { kind } => {
+            path.set_kind(kind);
+            session.choose();
+            Answer::Accepted
+        }
+    };
+    // If the peer is gone, it repeats the request over another path.
+    let _ = send.write_all(&[answer.number()]).await;
+    let _ = send.finish();
+}
+
+/// Reports the kind of a dialled path to the peer. Otherwise the peer judges it by the address.
+pub(crate) async fn report_kind(path: Arc<LivePath>, _alive: TaskToken) {
+    let kind = path.kind();
+    let _ = ask(&path, &Header::Path { kind }).await;
+}
+
+/// Sends a header and reads the answer of one byte. `None` if the answer is unknown.
+pub(crate) async fn ask(path: &LivePath, header: &Header) -> Result<Option<Answer>, quinn::ConnectionError> {
+    let (mut send, mut recv) = path.connection.open_bi().await?;
+    if send.write_chunk(header.bytes()).await.is_ok() {
+        let _ = send.finish();
+    }
+    let mut answer = [0];
+    match recv.read_exact(&mut answer).await {
+        Ok(()) => Ok(Answer::from_number(answer[0])),
+        Err(quinn::ReadExactError::ReadError(quinn::ReadError::ConnectionLost(error))) => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
+fn refuse(session: &PeerSession, send: &mut SendStream, recv: &mut RecvStream, code: VarInt) {
+    session.all.refused_streams.fetch_add(1, Relaxed);
+    // An error means that it has ended already.
+    let _ = send.reset(code);
+    let _ = recv.stop(code);
+}

@@ -1,0 +1,232 @@
+//! The sessions with all peers, and the listeners of all protocols.
+
+use std::collections::HashMap;
+use std::collections::hash_map::{Entry, RandomState};
+use std::hash::BuildHasher;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kad_core::{NodeId, Source, first_to_leave};
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::accept::OnReach;
+use super::connection::{ConnectError, Connection, ConnectionError, Protocol};
+use super::header::ConnectionId;
+use super::listener::ListenError;
+use super::windows::Windows;
+use super::{PeerSession, SessionGuard};
+use crate::mutex::Mutex;
+use crate::peer::virtual_socket::Dialler;
+use crate::quic::config::QuicLimits;
+use crate::quic::error::code;
+use crate::quic::tasks::TaskToken;
+
+/// Peers with paths or connections. Full: one without connections is removed, or the new one is refused.
+pub(crate) const MAX_PEERS: usize = 128;
+
+/// The same limit for sessions that peers open, so that there is room for outbound ones. If all have
+/// connections, the address group with the most sessions loses its newest.
+const MAX_CALLERS: usize = 96;
+
+/// Protocols with a listener. Full: no further listener is possible.
+const MAX_LISTENERS: usize = 256;
+
+/// The sessions of a transport.
+pub(crate) struct PeerSessions {
+    pub(crate) local: NodeId,
+    /// As in `QuicLimits`, like the next two.
+    pub(crate) path_timeout: Duration,
+    pub(crate) path_linger: Duration,
+    pub(crate) stream_deadline: Duration,
+    inner: Mutex<Inner>,
+    /// Handles requests about NAT traversal on paths.
+    pub(crate) on_reach: OnceLock<OnReach>,
+    /// Refused streams of peers.
+    pub(crate) refused_streams: AtomicU64,
+    pub(crate) windows: Windows,
+    pub(crate) dialler: Dialler,
+    pub(crate) runtime: tokio::runtime::Handle,
+    /// How many times a path has fallen silent.
+    silences: watch::Sender<u64>,
+    /// `None` once the transport is closed.
+    alive: Mutex<Option<TaskToken>>,
+    random: RandomState,
+    drawn: AtomicU64,
+}
+
+#[derive(Default)]
+struct Inner {
+    peers: HashMap<NodeId, Arc<PeerSession>>,
+    listeners: HashMap<Protocol, mpsc::Sender<Connection>>,
+}
+
+impl Inner {
+    /// The inbound session that gives way to a caller; `None` if the address group of the caller has the most.
+    fn displaced_by(&self, caller: Source) -> Option<Arc<PeerSession>> {
+        let held = self.peers.values().filter_map(|session| {
+            let (source, opened) = session.inbound?;
+            Some((Some(session), source, opened))
+        });
+        first_to_leave(held.chain([(None, caller, Instant::now())]))?.cloned()
+    }
+}
+
+impl PeerSessions {
+    pub(crate) fn new(
+        local: NodeId,
+        limits: &QuicLimits,
+        alive: Option<TaskToken>,
+        dialler: Dialler,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            local,
+            path_timeout: limits.path_timeout,
+            path_linger: limits.path_linger,
+            stream_deadline: limits.stream_deadline,
+            inner: Mutex::default(),
+            on_reach: OnceLock::new(),
+            refused_streams: AtomicU64::new(0),
+            windows: Windows::default(),
+            dialler,
+            runtime: tokio::runtime::Handle::current(),
+            silences: watch::Sender::new(0),
+            alive: Mutex::new(alive),
+            random: RandomState::new(),
+            drawn: AtomicU64::new(0),
+        })
+    }
+
+    /// The session with this peer, which is created if necessary and kept while the guard is held.
+    ///
+    /// # Errors
+    /// [`ConnectError::TooMany`], [`ConnectError::Ourselves`], [`ConnectError::Closed`].
+    pub(crate) fn with(self: &Arc<Self>, peer: NodeId) -> Result<SessionGuard, ConnectError> {
+        self.open(peer, None)
+    }
+
+    /// The same for a peer that has connected by itself; these leave room for outbound sessions.
+    pub(crate) fn with_caller(
+        self: &Arc<Self>,
+        peer: NodeId,
+        from: Source,
+    ) -> Result<SessionGuard, ConnectError> {
+        self.open(peer, Some(from))
+    }
+
+    fn open(self: &Arc<Self>, peer: NodeId, caller: Option<Source>) -> Result<SessionGuard, ConnectError> {
+        if peer == self.local {
+            return Err(ConnectError::Ourselves);
+        }
+        let Some(alive) = self.token() else {
+            return Err(ConnectError::Closed);
+        };
+        let mut inner = self.inner.lock();
+        if let Some(guard) = inner.peers.get(&peer).and_then(PeerSession::guard) {
+            return Ok(guard);
+        }
+        let most = if caller.is_some() { MAX_CALLERS } else { MAX_PEERS };
+        if inner.peers.len() >= most && !inner.peers.contains_key(&peer) {
+            // The one unused for longest, as a new peer may be about to open a connection.
+            let unused = inner
+                .peers
+                .values()
+                .filter_map(|session| Some((session.inner.lock().unused()?, session)))
+                .min_by_key(|(unused, _)| *unused)
+                .map(|(_, session)| session.clone());
+            let leaver = unused
+                .or_else(|| inner.displaced_by(caller?))
+                .ok_or(ConnectError::TooMany)?;
+            leaver.end(&ConnectionError::ClosedHere, code::UNUSED);
+            inner.peers.remove(&leaver.peer);
+        }
+        let session = PeerSession::new(peer, caller, self.clone());
+        let Some(guard) = session.guard() else {
+            return Err(ConnectError::Closed);
+        };
+        inner.peers.insert(peer, session.clone());
+        drop(inner);
+        tokio::spawn(session.maintain(alive));
+        Ok(guard)
+    }
+
+    /// The session with this peer, if there is one.
+    #[cfg(test)]
+    pub(crate) fn known(&self, peer: &NodeId) -> Option<SessionGuard> {
+        self.inner.lock().peers.get(peer).and_then(PeerSession::guard)
+    }
+
+    /// Removes a session.
+    pub(crate) fn remove(&self, session: &Arc<PeerSession>) {
+        if let Entry::Occupied(entry) = self.inner.lock().peers.entry(session.peer)
+            && Arc::ptr_eq(entry.get(), session)
+        {
+            entry.remove();
+        }
+    }
+
+    /// Sends connections for this protocol to a queue.
+    pub(crate) fn listen(
+        &self,
+        protocol: Protocol,
+        queue: mpsc::Sender<Connection>,
+    ) -> Result<(), ListenError> {
+        if self.token().is_none() {
+            return Err(ListenError::Closed);
+        }
+        let mut inner = self.inner.lock();
+        inner.listeners.retain(|_, queue| !queue.is_closed());
+        if inner.listeners.contains_key(&protocol) {
+            return Err(ListenError::Taken { protocol });
+        }
+        if inner.listeners.len() >= MAX_LISTENERS {
+            return Err(ListenError::TooMany);
+        }
+        inner.listeners.insert(protocol, queue);
+        Ok(())
+    }
+
+    pub(crate) fn listener(&self, protocol: &Protocol) -> Option<mpsc::Sender<Connection>> {
+        self.inner.lock().listeners.get(protocol).cloned()
+    }
+
+    /// Counts paths that have fallen silent. The address of the peer or of this node may have changed then.
+    pub(crate) fn silences(&self) -> watch::Receiver<u64> {
+        self.silences.subscribe()
+    }
+
+    pub(crate) fn report_silence(&self) {
+        self.silences.send_modify(|silences| *silences += 1);
+    }
+
+    /// The local network has changed: all paths are suspect until a packet arrives on them.
+    pub(crate) fn suspect_paths(&self) {
+        let all: Vec<_> = self.inner.lock().peers.values().cloned().collect();
+        all.iter().for_each(|session| session.suspect_paths());
+    }
+
+    /// A new connection id. It need not be secret, as only the authenticated peer may use it.
+    pub(crate) fn draw_id(&self) -> ConnectionId {
+        let [high, low] = [0; 2].map(|_| {
+            let drawn = self.drawn.fetch_add(1, Ordering::Relaxed);
+            u128::from(self.random.hash_one(drawn))
+        });
+        ConnectionId(high << 64 | low)
+    }
+
+    pub(crate) fn token(&self) -> Option<TaskToken> {
+        self.alive.lock().clone()
+    }
+
+    /// Ends all sessions and their tasks.
+    pub(crate) fn close(&self) {
+        self.alive.lock().take();
+        let Inner { peers, listeners } = std::mem::take(&mut *self.inner.lock());
+        for session in peers.into_values() {
+            session.end(&ConnectionError::TransportClosed, code::SHUTDOWN);
+        }
+        // Dropped without the lock, with the connections that wait to be accepted.
+        drop(listeners);
+    }
+}

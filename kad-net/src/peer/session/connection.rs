@@ -1,0 +1,182 @@
+//! Application connections: streams and datagrams for one protocol, over any path.
+//!
+//! Each end keeps it in the session with the peer ([`PeerSession`]), as long as the application holds it or one of its
+//! streams.
+
+pub(crate) mod error;
+pub(crate) mod protocol;
+mod state;
+pub(crate) mod stream;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::NodeId;
+use tokio::sync::watch;
+
+pub(crate) use self::error::{ConnectError, ConnectionError, DatagramError};
+pub(crate) use self::protocol::Protocol;
+pub(crate) use self::state::State;
+
+use self::stream::Stream;
+#[cfg(doc)]
+use super::PeerSession;
+use super::ended_with;
+use super::path::PathReport;
+
+/// An authenticated, encrypted connection with one peer, for one protocol.
+///
+/// It uses the best path and moves to a better one without an effect on its streams. Clones are the same connection. It
+/// closes when all clones and streams are dropped, or by [`close`](Self::close).
+#[derive(Clone)]
+pub struct Connection {
+    handle: Arc<Handle>,
+}
+
+/// Closes the connection when the application drops it.
+pub(crate) struct Handle(pub(crate) Arc<State>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.session.forget(&self.0, ConnectionError::ClosedHere);
+    }
+}
+
+impl Connection {
+    pub(crate) fn new(state: Arc<State>) -> Self {
+        Self {
+            handle: Arc::new(Handle(state)),
+        }
+    }
+
+    pub(crate) fn state(&self) -> &Arc<State> {
+        &self.handle.0
+    }
+
+    /// The authenticated peer.
+    #[must_use]
+    pub fn peer(&self) -> NodeId {
+        self.state().session.peer
+    }
+
+    /// The application protocol.
+    #[must_use]
+    pub fn protocol(&self) -> &Protocol {
+        &self.state().protocol
+    }
+
+    /// Whether this node opened it.
+    #[must_use]
+    pub fn is_dialled(&self) -> bool {
+        self.state().dialled
+    }
+
+    /// Opens a stream, which the peer can accept at once. Waits only while this end has 64 open streams.
+    ///
+    /// # Errors
+    /// [`ConnectionError`] if the connection has ended.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe: no stream is open then.
+    pub async fn open(&self) -> Result<Stream, ConnectionError> {
+        self.state().open(&self.handle).await
+    }
+
+    /// Accepts the next stream of the peer. Streams that were opened at the same time arrive in any order.
+    ///
+    /// # Errors
+    /// [`ConnectionError`] once the connection has ended and all received streams were accepted.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe: no stream is lost.
+    pub async fn accept(&self) -> Result<Stream, ConnectionError> {
+        self.state().accept(&self.handle).await
+    }
+
+    /// Sends a datagram, which arrives once or never, in any order. It is lost while there is no path.
+    ///
+    /// # Errors
+    /// [`DatagramError::TooLarge`] if it does not fit into a packet of the path.
+    pub fn send_datagram(&self, datagram: &[u8]) -> Result<(), DatagramError> {
+        self.state().send_datagram(datagram)
+    }
+
+    /// The next datagram of the peer. At most 128 are queued, and further ones are lost.
+    ///
+    /// # Errors
+    /// [`ConnectionError`] once the connection has ended and all datagrams were read.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe: no datagram is lost.
+    pub async fn read_datagram(&self) -> Result<Bytes, ConnectionError> {
+        self.state().read_datagram().await
+    }
+
+    /// Largest datagram in bytes, which depends on the path; `None` while there is no path.
+    #[must_use]
+    pub fn max_datagram_size(&self) -> Option<usize> {
+        self.state().max_datagram_size()
+    }
+
+    /// The path in use, and its changes.
+    #[must_use]
+    pub fn path(&self) -> watch::Receiver<PathReport> {
+        self.state().session.report()
+    }
+
+    /// The latest round-trip time of the path; `None` while there is no path.
+    #[must_use]
+    pub fn rtt(&self) -> Option<Duration> {
+        let best = self.state().session.best();
+        let path = best.borrow().clone()?;
+        Some(path.connection.rtt())
+    }
+
+    /// Waits for the end of the connection. Returns the reason.
+    pub async fn closed(&self) -> ConnectionError {
+        ended_with(&mut self.state().ended()).await
+    }
+
+    /// Closes the connection once the peer's application has read every stream that was shut down. Returns whether it
+    /// has.
+    ///
+    /// Waits while the peer makes progress, which may take minutes over a slow path. Gives up when the connection ends,
+    /// or after two minutes without progress (`QuicLimits::path_timeout`). `false` means that the peer may lack data.
+    /// Streams that were not shut down are reset and do not count.
+    ///
+    /// Without this call, the node delivers these streams in the background until [`QuicTransport::close`].
+    ///
+    /// [`QuicTransport::close`]: crate::Transport::close
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, other handles keep the connection open. Streams may have been reset already.
+    pub async fn close(self) -> bool {
+        let state = self.state();
+        let mut ended = state.ended();
+        tokio::select! {
+            () = state.until_delivered() => {}
+            _ = ended_with(&mut ended) => {}
+        }
+        let delivered = state.has_delivered();
+        tokio::select! {
+            _ = tokio::time::timeout(GOODBYE, state.until_reported()) => {}
+            _ = ended_with(&mut ended) => {}
+        }
+        state.session.forget(state, ConnectionError::ClosedHere);
+        delivered
+    }
+}
+
+/// Longest wait until the peer knows which of its streams were read: a few round trips and a retransmission.
+const GOODBYE: Duration = Duration::from_secs(5);
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection")
+            .field("peer", &self.peer())
+            .field("protocol", self.protocol())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,103 @@
+//! Errors of application connections.
+
+use std::io;
+use std::time::Duration;
+
+use super::Protocol;
+
+/// Why no connection was opened.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The peer has too many connections.
+    #[error("the peer has too many connections: try again later")]
+    Busy,
+    /// This transport is closed.
+    #[error("the transport is closed")]
+    Closed,
+    /// The peer was reached, but lost before it answered.
+    #[error("the peer was reached and lost again: {0}")]
+    Lost(ConnectionError),
+    /// The peer has no listener for this protocol.
+    #[error("the peer was reached, but nothing there listens for {protocol}")]
+    NotListening {
+        /// The requested protocol.
+        protocol: Protocol,
+    },
+    /// The id is that of this node.
+    #[error("this is our own id")]
+    Ourselves,
+    /// This node has sessions with too many peers, or too many connections to this one.
+    #[error("this node has too many connections: close some")]
+    TooMany,
+    /// No path to the peer was found.
+    #[error("{reason}")]
+    Unreachable {
+        /// The attempts and their results, as a sentence.
+        reason: String,
+    },
+}
+
+impl ConnectError {
+    /// The connection ended before it was open.
+    pub(crate) fn of_end(error: ConnectionError) -> Self {
+        match error {
+            ConnectionError::TransportClosed => Self::Closed,
+            error => Self::Lost(error),
+        }
+    }
+}
+
+/// Why a connection has ended.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectionError {
+    /// The peer closed it, or shut down its node.
+    #[error("the peer closed the connection")]
+    ClosedByPeer,
+    /// This node closed or dropped it.
+    #[error("the connection was closed")]
+    ClosedHere,
+    /// The peer does not know it, because it restarted or had no path for too long.
+    #[error("the peer does not know the connection any more: it was restarted, or had given it up")]
+    Forgotten,
+    /// The last path was lost, and no other one was found in time.
+    #[error("the peer was lost, and not found again within {waited:?}")]
+    NoPath {
+        /// How long the node searched for a path.
+        waited: Duration,
+    },
+    /// This transport is closed.
+    #[error("the transport is closed")]
+    TransportClosed,
+}
+
+impl From<ConnectionError> for io::Error {
+    fn from(error: ConnectionError) -> Self {
+        let kind = match error {
+            ConnectionError::ClosedByPeer | ConnectionError::Forgotten => io::ErrorKind::ConnectionReset,
+            ConnectionError::ClosedHere | ConnectionError::TransportClosed => {
+                io::ErrorKind::ConnectionAborted
+            }
+            ConnectionError::NoPath { .. } => io::ErrorKind::TimedOut,
+        };
+        Self::new(kind, error)
+    }
+}
+
+/// Why a datagram was not sent.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DatagramError {
+    /// The connection has ended.
+    #[error(transparent)]
+    Closed(#[from] ConnectionError),
+    /// It does not fit into a packet of the path.
+    #[error("the datagram has {size} bytes, and the path takes {most}")]
+    TooLarge {
+        /// Its size in bytes.
+        size: usize,
+        /// The current limit in bytes.
+        most: usize,
+    },
+}

@@ -1,0 +1,453 @@
+//! The state of an application connection at one end, and the task that moves its QUIC connection between paths.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use quinn::{SendDatagramError, StoppedError, StreamId, VarInt};
+use tokio::sync::mpsc::OwnedPermit;
+use tokio::sync::{Semaphore, watch};
+
+use super::stream::Stream;
+use super::{Connection, ConnectionError, DatagramError, Handle, Protocol};
+use crate::mutex::Mutex;
+use crate::peer::session::accept;
+use crate::peer::session::header::{Answer, ConnectionId, Header};
+use crate::peer::session::{LivePath, PeerSession, Window, ended_with, some_path};
+use crate::peer::virtual_socket::Migrating;
+use crate::peer::waiting::maybe;
+use crate::quic::error::code;
+use crate::quic::tasks::TaskToken;
+
+/// Open streams of each end. Full: opening waits.
+pub(crate) const MAX_STREAMS: usize = 64;
+
+/// Interval of checks whether a connection may change its path; below most round trips.
+const CONFIRMED_SOON: Duration = Duration::from_millis(10);
+
+/// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this much later; without
+/// the wait, the peer would seem to have restarted.
+const CLOSE_ARRIVES: Duration = Duration::from_secs(1);
+
+/// Shared by the handles, the streams and the task of one connection.
+pub(crate) struct State {
+    pub(crate) id: ConnectionId,
+    pub(crate) protocol: Protocol,
+    /// Whether this node opened it.
+    pub(crate) dialled: bool,
+    pub(crate) session: Arc<PeerSession>,
+    ended: watch::Sender<Option<ConnectionError>>,
+    /// Set after its handshake.
+    quic: watch::Sender<Option<quinn::Connection>>,
+    /// Permits for streams of this end.
+    places: Arc<Semaphore>,
+    /// Completely read streams of which the peer's node does not know that yet.
+    unreported: watch::Sender<usize>,
+    /// Streams that were shut down and that the peer's application has not read to the end, and whether they have data.
+    untaken: watch::Sender<HashMap<u64, bool>>,
+    /// Whether one of them was lost.
+    is_cut: AtomicBool,
+    /// The flow-control window of the connection.
+    window: Mutex<Window>,
+}
+
+impl State {
+    pub(crate) fn new(
+        id: ConnectionId,
+        protocol: Protocol,
+        dialled: bool,
+        session: Arc<PeerSession>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            protocol,
+            dialled,
+            window: Mutex::new(session.windows.open()),
+            session,
+            ended: watch::Sender::new(None),
+            quic: watch::Sender::new(None),
+            places: Arc::new(Semaphore::new(MAX_STREAMS)),
+            unreported: watch::Sender::default(),
+            untaken: watch::Sender::default(),
+            is_cut: AtomicBool::new(false),
+        })
+    }
+
+    /// The reason of its end.
+    pub(crate) fn ended(&self) -> watch::Receiver<Option<ConnectionError>> {
+        self.ended.subscribe()
+    }
+
+    /// Ends the connection; the first reason counts.
+    pub(crate) fn end(&self, error: ConnectionError) {
+        let code = match error {
+            ConnectionError::TransportClosed => code::SHUTDOWN,
+            _ => code::CONNECTION_CLOSED,
+        };
+        self.ended.send_if_modified(|ended| {
+            let first = ended.is_none();
+            ended.get_or_insert(error);
+            first
+        });
+        self.close_quic(code);
+    }
+
+    fn close_quic(&self, code: VarInt) {
+        if let Some(quic) = &*self.quic.borrow() {
+            quic.close(code, b"");
+        }
+    }
+
+    fn check(&self) -> Result<(), ConnectionError> {
+        self.ended.borrow().clone().map_or(Ok(()), Err)
+    }
+
+    /// Ends the connection after an error of QUIC. Returns the first reason.
+    pub(crate) fn ended_by(&self, error: &quinn::ConnectionError) -> ConnectionError {
+        let by_quic = match error {
+            quinn::ConnectionError::ApplicationClosed(close) if close.error_code != code::SHUTDOWN => {
+                ConnectionError::ClosedByPeer
+            }
+            quinn::ConnectionError::LocallyClosed => ConnectionError::ClosedHere,
+            // The peer may restart, and does not know the connection then.
+            _ => ConnectionError::Forgotten,
+        };
+        self.end(by_quic.clone());
+        self.check().err().unwrap_or(by_quic)
+    }
+
+    /// Waits for the QUIC connection.
+    pub(crate) async fn quic(&self) -> Result<quinn::Connection, ConnectionError> {
+        let (mut quic, mut ended) = (self.quic.subscribe(), self.ended());
+        tokio::select! {
+            biased;
+            error = ended_with(&mut ended) => Err(error),
+            quic = quic.wait_for(Option::is_some) => match quic.ok().and_then(|quic| quic.clone()) {
+                Some(quic) => Ok(quic),
+                None => Err(ConnectionError::ClosedHere),
+            },
+        }
+    }
+
+    /// Sets the QUIC connection; a second one is closed.
+    pub(crate) fn set_quic(&self, connection: quinn::Connection) {
+        self.quic.send_if_modified(|quic| {
+            if quic.is_some() {
+                connection.close(code::VIOLATION, b"");
+                return false;
+            }
+            *quic = Some(connection);
+            true
+        });
+        // The connection may have ended meanwhile.
+        if self.check().is_err() {
+            self.close_quic(code::CONNECTION_CLOSED);
+        }
+    }
+
+    /// Moves the connection to the best path until it ends. An inbound one is accepted at `place`.
+    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, place: Option<OwnedPermit<Connection>>) {
+        let mut migrating = None;
+        if let Err(error) = self.follow_paths(&mut migrating, place).await {
+            self.session.forget(&self, error);
+        }
+        if let Some(migrating) = migrating {
+            // The peer may still have to learn that it is closed.
+            migrating.over().await;
+        }
+        drop(alive);
+    }
+
+    async fn follow_paths(
+        self: &Arc<Self>,
+        migrating: &mut Option<Migrating>,
+        place: Option<OwnedPermit<Connection>>,
+    ) -> Result<(), ConnectionError> {
+        let mut ended = self.ended();
+        let (mut best, mut healthy) = (self.session.best(), self.session.healthy());
+        let path = tokio::select! {
+            error = ended_with(&mut ended) => return Err(error),
+            path = some_path(&mut best) => path,
+        };
+        healthy.borrow_and_update();
+        let name = self.id.name();
+        let shakes_hands = match self.dialled {
+            true => {
+                let to = path.target();
+                let dialled = self.session.all.dialler.endpoint(to);
+                // Too many connections, or the transport is closed.
+                let new = migrating.insert(dialled.map_err(|_| ConnectionError::ClosedHere)?);
+                Some(new.connect(&name).map_err(|_| ConnectionError::TransportClosed)?)
+            }
+            false => None,
+        };
+        let carried = async {
+            if let Some(connecting) = shakes_hands {
+                self.set_quic(connecting.await.map_err(|error| self.ended_by(&error))?);
+            }
+            let comes = tokio::time::timeout(self.session.all.stream_deadline, self.quic());
+            let quic = comes.await.map_err(|_| ConnectionError::ClosedByPeer)??;
+            if let Some(place) = place {
+                let queue = place.send(Connection::new(self.clone()));
+                if queue.is_closed() {
+                    // The listener is gone.
+                    return Err(ConnectionError::ClosedHere);
+                }
+            }
+            loop {
+                match quic.accept_uni().await {
+                    Ok(mut taken) => {
+                        let mut stream = [0; 8];
+                        if taken.read_exact(&mut stream).await.is_ok() {
+                            let stream = u64::from_be_bytes(stream);
+                            self.untaken
+                                .send_if_modified(|untaken| untaken.remove(&stream).is_some());
+                        }
+                    }
+                    Err(error) => return Err(self.ended_by(&error)),
+                }
+            }
+        };
+        tokio::pin!(carried);
+        let mut attached = Some(path.attach(&self.session));
+        drop(path);
+        let (mut asks, mut moves) = (None, false);
+        loop {
+            tokio::select! {
+                over = &mut carried => return over,
+                is_known = maybe(asks.as_mut()) => {
+                    asks = None;
+                    if is_known {
+                        continue;
+                    }
+                    let closed = tokio::time::timeout(CLOSE_ARRIVES, &mut carried).await;
+                    return closed.unwrap_or(Err(ConnectionError::Forgotten));
+                }
+                error = ended_with(&mut ended) => return Err(error),
+                Ok(()) = best.changed() => {
+                    let now: Option<Arc<LivePath>> = best.borrow_and_update().clone();
+                    let Some(now) = now else {
+                        // A relay closes circuits whose path is lost, so no handshake can begin over it.
+                        attached = None;
+                        continue;
+                    };
+                    if attached.as_ref().is_some_and(|attached| attached.path.number == now.number) {
+                        continue;
+                    }
+                    attached = Some(now.attach(&self.session));
+                    asks = Some(is_known(now, self.id).boxed());
+                }
+                Ok(()) = healthy.changed() => {
+                    // The path answers again.
+                    if !*healthy.borrow_and_update() {
+                        continue;
+                    }
+                }
+                () = tokio::time::sleep(CONFIRMED_SOON), if moves => {}
+            }
+            // A server ignores packets from a new address until its handshake is complete.
+            moves = migrating.is_some() && !self.is_confirmed();
+            if let (Some(migrating), Some(attached), false) = (&mut *migrating, &attached, moves) {
+                migrating.migrate(attached.path.target());
+            }
+        }
+    }
+
+    /// Whether the server has confirmed the handshake.
+    fn is_confirmed(&self) -> bool {
+        let quic = self.quic.borrow();
+        quic.as_ref()
+            .is_some_and(|quic| quic.stats().frame_rx.handshake_done > 0)
+    }
+
+    /// A stream was opened, by either end.
+    pub(crate) fn stream_opened(&self) {
+        // Held until quinn has the window, so that the latest value counts.
+        let mut window = self.window.lock();
+        if let (Some(size), Some(quic)) = (window.stream_opened(), &*self.quic.borrow()) {
+            quic.set_receive_window(size);
+        }
+    }
+
+    pub(crate) fn stream_closed(&self) {
+        let mut window = self.window.lock();
+        window.stream_closed();
+    }
+
+    pub(crate) async fn open(self: &Arc<Self>, handle: &Arc<Handle>) -> Result<Stream, ConnectionError> {
+        let quic = self.quic().await?;
+        let opening = async {
+            // The semaphore is never closed.
+            let place = self.places.clone().acquire_owned().await.ok();
+            quic.open_bi().await.map(|(send, recv)| (send, recv, place))
+        };
+        let mut ended = self.ended();
+        let (send, recv, place) = tokio::select! {
+            biased;
+            error = ended_with(&mut ended) => return Err(error),
+            opened = opening => opened.map_err(|error| self.ended_by(&error))?,
+        };
+        let mut stream = Stream::new(send, recv, handle.clone(), place);
+        stream.begin().await;
+        Ok(stream)
+    }
+
+    pub(crate) async fn accept(&self, handle: &Arc<Handle>) -> Result<Stream, ConnectionError> {
+        let quic = match self.quic().await {
+            Ok(quic) => quic,
+            // Streams received before its end are still available.
+            Err(error) => self.quic.borrow().clone().ok_or(error)?,
+        };
+        let (send, recv) = quic.accept_bi().await.map_err(|error| self.ended_by(&error))?;
+        Ok(Stream::accepted(send, recv, handle.clone()))
+    }
+
+    /// The application has read a stream to its end. The connection stays open until the peer's node knows that.
+    pub(crate) fn report_read(handle: &Arc<Handle>, stream: StreamId) {
+        let handle = handle.clone();
+        let Some(quic) = handle.0.quic.borrow().clone() else {
+            return;
+        };
+        handle.0.unreported.send_modify(|count| *count += 1);
+        let runtime = handle.0.session.all.runtime.clone();
+        runtime.spawn(async move {
+            let reporting = async {
+                let mut report = quic.open_uni().await.ok()?;
+                let stream = VarInt::from(stream).into_inner().to_be_bytes();
+                report.write_all(&stream).await.ok()?;
+                let _ = report.finish();
+                report.stopped().await.ok()
+            };
+            // An error means that the connection has ended.
+            let _ = reporting.await;
+            handle.0.unreported.send_modify(|count| *count -= 1);
+        });
+    }
+
+    /// Waits until the peer's node knows of all completely read streams.
+    pub(crate) async fn until_reported(&self) {
+        // `self` holds the sender.
+        let _ = self.unreported.subscribe().wait_for(|count| *count == 0).await;
+    }
+
+    /// A stream was shut down. Waits until the peer's application has read it, or makes no progress. An empty stream
+    /// cannot lose data.
+    pub(crate) fn delivers<F>(
+        self: &Arc<Self>,
+        stream: StreamId,
+        has_bytes: bool,
+        stopped: F,
+    ) -> impl Future<Output = ()> + Send + use<F>
+    where
+        F: Future<Output = Result<Option<VarInt>, StoppedError>> + Send,
+    {
+        let (state, stream) = (self.clone(), VarInt::from(stream).into_inner());
+        let mut untaken = self.untaken.subscribe();
+        self.untaken.send_modify(|untaken| {
+            untaken.insert(stream, has_bytes);
+        });
+        async move {
+            let taken = untaken.wait_for(|untaken| !untaken.contains_key(&stream));
+            let cut = async {
+                match stopped.await {
+                    Ok(Some(_)) => {}
+                    // The peer's node has all data, but its application has not read it.
+                    Ok(None) => std::future::pending().await,
+                    // The end of the connection decides.
+                    Err(_) => {
+                        ended_with(&mut state.ended()).await;
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                _ = taken => {}
+                () = cut => {}
+                () = state.stalls() => {}
+            }
+            state.untaken.send_if_modified(|untaken| {
+                let left = untaken.remove(&stream);
+                if left == Some(true) {
+                    state.is_cut.store(true, Ordering::Release);
+                }
+                left.is_some()
+            });
+        }
+    }
+
+    /// Waits until the peer has made no progress for `path_timeout`.
+    async fn stalls(&self) {
+        let taken = || {
+            let stats = self.quic.borrow().as_ref().map(|quic| quic.stats().frame_rx);
+            stats.map(|rx| (rx.max_stream_data, rx.max_data, rx.stream))
+        };
+        let mut before = taken();
+        loop {
+            tokio::time::sleep(self.session.all.path_timeout).await;
+            let now = taken();
+            if now == before {
+                return;
+            }
+            before = now;
+        }
+    }
+
+    /// Whether the peer has read every stream that was shut down.
+    pub(crate) fn has_delivered(&self) -> bool {
+        !self.is_cut.load(Ordering::Acquire) && !self.untaken.borrow().values().any(|has_bytes| *has_bytes)
+    }
+
+    /// Waits until the peer has read every stream that was shut down, or makes no progress.
+    pub(crate) async fn until_delivered(&self) {
+        // `self` holds the sender.
+        let _ = self.untaken.subscribe().wait_for(HashMap::is_empty).await;
+    }
+
+    pub(crate) fn max_datagram_size(&self) -> Option<usize> {
+        self.quic.borrow().as_ref()?.max_datagram_size()
+    }
+
+    pub(crate) fn send_datagram(&self, datagram: &[u8]) -> Result<(), DatagramError> {
+        self.check()?;
+        let quic = self.quic.borrow().clone();
+        let Some(quic) = quic else {
+            // Datagrams may be lost.
+            return Ok(());
+        };
+        match quic.send_datagram(Bytes::copy_from_slice(datagram)) {
+            Ok(()) => Ok(()),
+            Err(SendDatagramError::ConnectionLost(error)) => Err(self.ended_by(&error).into()),
+            Err(_) => Err(DatagramError::TooLarge {
+                size: datagram.len(),
+                most: quic.max_datagram_size().unwrap_or(0),
+            }),
+        }
+    }
+
+    pub(crate) async fn read_datagram(&self) -> Result<Bytes, ConnectionError> {
+        let quic = match self.quic().await {
+            Ok(quic) => quic,
+            Err(error) => self.quic.borrow().clone().ok_or(error)?,
+        };
+        quic.read_datagram().await.map_err(|error| self.ended_by(&error))
+    }
+
+    /// Datagrams received, ack-eliciting frames sent, and stream frames in both directions.
+    pub(crate) fn flow(&self) -> [u64; 3] {
+        let Some(stats) = self.quic.borrow().as_ref().map(quinn::Connection::stats) else {
+            return [0; 3];
+        };
+        let sent = stats.frame_tx;
+        let asked = sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
+        [stats.udp_rx.datagrams, asked, sent.stream + stats.frame_rx.stream]
+    }
+}
+
+/// Asks the peer whether it still knows a connection.
+async fn is_known(path: Arc<LivePath>, id: ConnectionId) -> bool {
+    let answer = accept::ask(&path, &Header::Known { id }).await;
+    !matches!(answer, Ok(Some(Answer::NotListening)))
+}

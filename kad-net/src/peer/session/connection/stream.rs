@@ -1,0 +1,216 @@
+//! Streams of application connections: QUIC streams with one byte in front.
+//!
+//! That byte lets the peer accept the stream before the application has written anything.
+
+use std::fmt;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use quinn::{ReadError, RecvStream, SendStream, WriteError};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{ConnectionError, Handle, State};
+use crate::quic::error::code;
+
+/// A bidirectional byte stream of a [`Connection`](super::Connection), independent of the path.
+///
+/// Each direction ends by itself: `shutdown` of `AsyncWriteExt` marks the end, and the reader then knows that it has
+/// everything. Dropping the stream earlier reports incomplete data to the peer ([`StreamError::Reset`]). A stream that
+/// was shut down is delivered even if it is dropped then, as long as the connection lasts.
+///
+/// Writing waits while 512 KiB are unread by the peer's application. Errors are a [`StreamError`] inside an
+/// [`io::Error`]. Use `tokio::io::split` to read and write at the same time.
+pub struct Stream {
+    send: SendStream,
+    recv: RecvStream,
+    handle: Arc<Handle>,
+    /// Whether the first byte of an inbound stream is still unread.
+    begins: bool,
+    has_written: bool,
+    is_shut: bool,
+    is_read: bool,
+    was_reset: bool,
+    place: Option<OwnedSemaphorePermit>,
+}
+
+/// Why a stream failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StreamError {
+    /// The connection has ended.
+    #[error(transparent)]
+    Connection(#[from] ConnectionError),
+    /// The peer reset the stream: the received data is incomplete.
+    #[error("the peer broke off the stream before its end")]
+    Reset,
+    /// This end has shut it down.
+    #[error("the stream was shut down")]
+    ShutDown,
+    /// The peer has stopped reading.
+    #[error("the peer reads no more of the stream")]
+    Stopped,
+}
+
+impl From<StreamError> for io::Error {
+    fn from(error: StreamError) -> Self {
+        let kind = match error {
+            StreamError::Connection(error) => return error.into(),
+            StreamError::Reset => io::ErrorKind::ConnectionReset,
+            StreamError::ShutDown | StreamError::Stopped => io::ErrorKind::BrokenPipe,
+        };
+        Self::new(kind, error)
+    }
+}
+
+impl Stream {
+    /// An outbound stream, which holds its permit until both directions have ended.
+    pub(crate) fn new(
+        send: SendStream,
+        recv: RecvStream,
+        handle: Arc<Handle>,
+        place: Option<OwnedSemaphorePermit>,
+    ) -> Self {
+        handle.0.stream_opened();
+        Self {
+            send,
+            recv,
+            handle,
+            place,
+            begins: false,
+            has_written: false,
+            is_shut: false,
+            is_read: false,
+            was_reset: false,
+        }
+    }
+
+    /// An inbound stream.
+    pub(crate) fn accepted(send: SendStream, recv: RecvStream, handle: Arc<Handle>) -> Self {
+        let mut stream = Self::new(send, recv, handle, None);
+        stream.begins = true;
+        stream
+    }
+
+    fn look_whether_over(&mut self) {
+        if self.is_shut && self.is_read {
+            self.place = None;
+        }
+    }
+
+    /// Sends the first byte.
+    pub(crate) async fn begin(&mut self) {
+        // Errors are reported when the stream is used.
+        let _ = self.send.write_all(&[0]).await;
+    }
+
+    /// The authenticated peer.
+    #[must_use]
+    pub fn peer(&self) -> kad_core::NodeId {
+        self.handle.0.session.peer
+    }
+
+    fn of_read(&mut self, error: ReadError) -> StreamError {
+        match error {
+            ReadError::ConnectionLost(error) => self.handle.0.ended_by(&error).into(),
+            _ => {
+                // quinn reports a reset only once.
+                self.was_reset = true;
+                StreamError::Reset
+            }
+        }
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.was_reset {
+            return Poll::Ready(Err(StreamError::Reset.into()));
+        }
+        if self.begins {
+            let first = ready!(self.recv.poll_read(cx, &mut [0]));
+            first.map_err(|error| self.of_read(error))?;
+            self.begins = false;
+        }
+        let (before, had_room) = (into.filled().len(), into.remaining() > 0);
+        let read = ready!(self.recv.poll_read_buf(cx, into));
+        let at_end = read.is_ok() && had_room && into.filled().len() == before;
+        if (at_end || read.is_err()) && !self.is_read {
+            self.is_read = true;
+            if at_end {
+                State::report_read(&self.handle, self.recv.id());
+            }
+            self.look_whether_over();
+        }
+        Poll::Ready(read.map_err(|error| self.of_read(error).into()))
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if self.is_shut {
+            return Poll::Ready(Err(StreamError::ShutDown.into()));
+        }
+        let written = ready!(Pin::new(&mut self.send).poll_write(cx, bytes));
+        self.has_written |= matches!(written, Ok(1..));
+        Poll::Ready(written.map_err(|error| {
+            match error {
+                WriteError::ConnectionLost(error) => self.handle.0.ended_by(&error).into(),
+                _ => StreamError::Stopped,
+            }
+            .into()
+        }))
+    }
+
+    /// Never waits, as written data is sent without it.
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Never waits. [`Connection::close`](super::Connection::close) waits until the peer has all data.
+    fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let state = &self.handle.0;
+        if self.is_shut {
+            return Poll::Ready(Ok(()));
+        }
+        if let Some(error) = state.ended().borrow().clone() {
+            return Poll::Ready(Err(StreamError::from(error).into()));
+        }
+        // Keeps the connection open until the peer has all data, even if the stream is dropped.
+        let handle = self.handle.clone();
+        let delivered = state.delivers(self.send.id(), self.has_written, self.send.stopped());
+        state.session.all.runtime.spawn(async move {
+            delivered.await;
+            drop(handle);
+        });
+        self.is_shut = true;
+        // An error means that the peer has stopped reading.
+        let _ = self.send.finish();
+        self.look_whether_over();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        if !self.is_shut {
+            // An error means that it has ended already. quinn stops the receiving side itself.
+            let _ = self.send.reset(code::CANCELLED);
+        }
+        self.handle.0.stream_closed();
+    }
+}
+
+impl fmt::Debug for Stream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stream")
+            .field("peer", &self.peer())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,234 @@
+//! The headers of control streams on paths, after the type byte.
+//!
+//! ```text
+//! CONNECT 01 [id 16] [length 1] [protocol]
+//! KNOWN   02 [id 16]
+//! PATH    04 [kind 1]
+//! ```
+//!
+//! Each is answered with one byte and the end.
+
+use bytes::{BufMut, Bytes, BytesMut};
+use quinn::{ReadExactError, RecvStream, VarInt};
+
+use super::connection::protocol::{MAX_PROTOCOL, Protocol};
+use super::path::PathKind;
+use crate::quic::error::code;
+
+/// The first byte of such a stream.
+pub(crate) const STREAM_APPLICATION: u8 = 0x03;
+
+/// The id of an application connection, the same at both ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct ConnectionId(pub(crate) u128);
+
+impl ConnectionId {
+    const BYTES: usize = size_of::<u128>();
+
+    /// The server name in the handshake of its QUIC connection.
+    pub(crate) fn name(&self) -> String {
+        format!("{NAME_PREFIX}{:032x}", self.0)
+    }
+
+    /// The id in such a server name.
+    pub(crate) fn of_name(name: &str) -> Option<Self> {
+        let digits = name.strip_prefix(NAME_PREFIX)?;
+        let number = u128::from_str_radix(digits, 16).ok()?;
+        let is_plain = digits.len() == 2 * Self::BYTES && !digits.starts_with('+');
+        is_plain.then_some(Self(number))
+    }
+}
+
+/// A control message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Header {
+    /// Requests a connection.
+    Connect { id: ConnectionId, protocol: Protocol },
+    /// Asks whether a connection still exists, as the peer may have restarted.
+    Known { id: ConnectionId },
+    /// Reports the kind of this path.
+    Path { kind: PathKind },
+}
+
+/// Why no header was read.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum NoHeader {
+    /// Refused with this code.
+    Refused(VarInt),
+    /// The peer has cancelled it or is gone.
+    Gone,
+}
+
+impl From<ReadExactError> for NoHeader {
+    fn from(error: ReadExactError) -> Self {
+        match error {
+            ReadExactError::FinishedEarly(_) => Self::Refused(code::VIOLATION),
+            ReadExactError::ReadError(_) => Self::Gone,
+        }
+    }
+}
+
+impl Header {
+    /// The encoded header with the type byte of the stream.
+    pub(crate) fn bytes(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(LONGEST);
+        out.put_u8(STREAM_APPLICATION);
+        match self {
+            Self::Connect { id, protocol } => {
+                out.put_u8(CONNECT);
+                out.put_u128(id.0);
+                // A protocol name has at most 64 bytes.
+                out.put_u8(protocol.as_str().len() as u8);
+                out.put_slice(protocol.as_str().as_bytes());
+            }
+            Self::Known { id } => {
+                out.put_u8(KNOWN);
+                out.put_u128(id.0);
+            }
+            Self::Path { kind } => {
+                out.put_u8(PATH);
+                out.put_u8(kind.number());
+            }
+        }
+        out.freeze()
+    }
+
+    /// Reads a header after the type byte, and nothing beyond.
+    pub(crate) async fn read(recv: &mut RecvStream) -> Result<Self, NoHeader> {
+        let mut kind = [0];
+        recv.read_exact(&mut kind).await?;
+        match kind[0] {
+            CONNECT => {
+                let id = read_id(recv).await?;
+                let mut length = [0];
+                recv.read_exact(&mut length).await?;
+                let length = usize::from(length[0]);
+                if length > MAX_PROTOCOL {
+                    return Err(NoHeader::Refused(code::VIOLATION));
+                }
+                let mut name = [0; MAX_PROTOCOL];
+                recv.read_exact(&mut name[..length]).await?;
+                let protocol = std::str::from_utf8(&name[..length])
+                    .ok()
+                    .and_then(|name| Protocol::new(name).ok());
+                Ok(Self::Connect {
+                    id,
+                    protocol: protocol.ok_or(NoHeader::Refused(code::VIOLATION))?,
+                })
+            }
+            KNOWN => Ok(Self::Known {
+                id: read_id(recv).await?,
+            }),
+            PATH => {
+                let mut rest = [0];
+                recv.read_exact(&mut rest).await?;
+                let kind = PathKind::from_number(rest[0]);
+                Ok(Self::Path {
+                    kind: kind.ok_or(NoHeader::Refused(code::VIOLATION))?,
+                })
+            }
+            _ => Err(NoHeader::Refused(code::UNKNOWN_STREAM)),
+        }
+    }
+}
+
+/// The answer to a header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Answer {
+    Accepted,
+    /// There is no listener for this protocol, or no such connection.
+    NotListening,
+    /// Too many connections, or the id is in use.
+    Busy,
+}
+
+impl Answer {
+    pub(crate) const fn number(self) -> u8 {
+        match self {
+            Self::Accepted => 0,
+            Self::NotListening => 1,
+            Self::Busy => 2,
+        }
+    }
+
+    pub(crate) const fn from_number(number: u8) -> Option<Self> {
+        Some(match number {
+            0 => Self::Accepted,
+            1 => Self::NotListening,
+            2 => Self::Busy,
+            _ => return None,
+        })
+    }
+}
+
+async fn read_id(recv: &mut RecvStream) -> Result<ConnectionId, ReadExactError> {
+    let mut id = [0; ConnectionId::BYTES];
+    recv.read_exact(&mut id).await?;
+    Ok(ConnectionId(u128::from_be_bytes(id)))
+}
+
+/// Prefix of the server names.
+const NAME_PREFIX: &str = "c";
+
+const CONNECT: u8 = 1;
+const KNOWN: u8 = 2;
+const PATH: u8 = 4;
+
+/// Bytes of a CONNECT with the longest protocol.
+const LONGEST: usize = 2 + ConnectionId::BYTES + 1 + MAX_PROTOCOL;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// The lines of the block in the document that says what the bytes are.
+    fn told() -> BTreeMap<String, String> {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
+        let text = std::fs::read_to_string(path).unwrap();
+        let (_, block) = text.split_once("```application-vectors\n").unwrap();
+        let (block, _) = block.split_once("```").unwrap();
+        let lines = block.lines().filter_map(|line| line.split_once(" = "));
+        lines
+            .map(|(name, bytes)| (name.to_owned(), bytes.to_owned()))
+            .collect()
+    }
+
+    #[test]
+    fn headers_have_the_documented_bytes() {
+        let id = ConnectionId(u128::from_be_bytes([7; 16]));
+        let protocol = Protocol::new("example/c1/1").unwrap();
+        let headers = [
+            ("CONNECT", Header::Connect { id, protocol }),
+            ("KNOWN", Header::Known { id }),
+            (
+                "PATH, punched",
+                Header::Path {
+                    kind: PathKind::Punched,
+                },
+            ),
+        ];
+        let headers = headers.map(|(name, header)| (name, header.bytes()));
+        let actual: BTreeMap<String, String> = headers
+            .into_iter()
+            .map(|(name, bytes)| {
+                (
+                    name.to_owned(),
+                    bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+                )
+            })
+            .collect();
+        assert_eq!(told(), actual);
+    }
+
+    #[test]
+    fn a_server_name_contains_the_connection_id() {
+        let id = ConnectionId(u128::from_be_bytes(std::array::from_fn(|n| n as u8)));
+        assert_eq!(id.name(), "c000102030405060708090a0b0c0d0e0f");
+        assert_eq!(ConnectionId::of_name(&id.name()), Some(id));
+        for other in ["nkad", "c", "c0f", "c+00102030405060708090a0b0c0d0e0f", ""] {
+            assert_eq!(ConnectionId::of_name(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Accepts connections for one protocol.
+
+use std::fmt;
+
+use tokio::sync::{Mutex, mpsc};
+
+use super::connection::{Connection, Protocol};
+
+/// Connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
+pub(crate) const MAX_WAITING: usize = 32;
+
+/// Accepts the connections of peers for one protocol. Dropping it closes those that wait.
+pub struct Listener {
+    protocol: Protocol,
+    queue: Mutex<mpsc::Receiver<Connection>>,
+}
+
+impl Listener {
+    /// The listener and its queue.
+    pub(crate) fn new(protocol: Protocol) -> (Self, mpsc::Sender<Connection>) {
+        let (sender, queue) = mpsc::channel(MAX_WAITING);
+        let queue = Mutex::new(queue);
+        (Self { protocol, queue }, sender)
+    }
+
+    /// The protocol.
+    #[must_use]
+    pub const fn protocol(&self) -> &Protocol {
+        &self.protocol
+    }
+
+    /// Accepts the next connection; `None` once the transport is closed.
+    ///
+    /// # Cancel safety
+    /// Cancel-safe: no connection is lost.
+    pub async fn accept(&self) -> Option<Connection> {
+        self.queue.lock().await.recv().await
+    }
+}
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Listener")
+            .field("protocol", &self.protocol)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Why listening for a protocol failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ListenError {
+    /// This transport is closed.
+    #[error("the transport is closed")]
+    Closed,
+    /// The protocol has a listener already.
+    #[error("somebody listens for {protocol} already: choose another protocol")]
+    Taken {
+        /// The protocol.
+        protocol: Protocol,
+    },
+    /// There are too many listeners.
+    #[error("this node listens for too many protocols: end some")]
+    TooMany,
+}

@@ -1,0 +1,180 @@
+//! Timers of a session: closes unused paths, fails connections without a path, and ends unused sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::connection::{ConnectionError, State};
+use super::{Inner, PeerSession};
+use crate::quic::error::code;
+use crate::quic::tasks::TaskToken;
+
+/// How long an unused path stays open beside a better one, as the peer's streams and last acknowledgements may still
+/// use it.
+const LINGER: Duration = Duration::from_secs(2);
+
+/// The same for the higher id, which leaves the closing to the other end.
+const LONG_LINGER: Duration = Duration::from_secs(30);
+
+/// Interval of checks for suspect and dead paths.
+const GLANCE: Duration = Duration::from_secs(1);
+
+/// The same while streams are open: an eighth of the time after which a silent path is suspect.
+const CLOSE_GLANCE: Duration = Duration::from_millis(250);
+
+/// Due work.
+struct Due {
+    /// Connections without a path for too long.
+    failed: Vec<Arc<State>>,
+    next: Instant,
+    end: bool,
+}
+
+impl PeerSession {
+    /// Maintains the session until it was unused for a while or the transport closes.
+    pub(crate) async fn maintain(self: Arc<Self>, _alive: TaskToken) {
+        loop {
+            let now = Instant::now();
+            let has_fallen_silent = self.detect_silence(now);
+            self.choose();
+            if has_fallen_silent {
+                self.all.report_silence();
+            }
+            let due = self.due(now);
+            for state in due.failed {
+                let waited = self.all.path_timeout;
+                self.forget(&state, ConnectionError::NoPath { waited });
+            }
+            if due.end {
+                break;
+            }
+            tokio::select! {
+                () = self.news.notified() => {}
+                () = tokio::time::sleep_until(due.next) => {}
+            }
+        }
+        self.all.remove(&self);
+    }
+
+    /// Whether a path has fallen silent. If it was in use, the unused ones have to answer before they replace it: the
+    /// same cause may have ended them, and finding that out by use takes two more seconds.
+    fn detect_silence(&self, now: Instant) -> bool {
+        let flow = self.flow();
+        let paths = &self.inner.lock().paths;
+        let silent: Vec<_> = paths
+            .iter()
+            .filter(|path| path.detect_silence(now, flow))
+            .collect();
+        if silent.iter().any(|path| path.is_attached()) {
+            for unused in paths.iter().filter(|path| !path.is_attached()) {
+                unused.mark_suspect();
+                unused.ping();
+            }
+        }
+        !silent.is_empty()
+    }
+
+    /// The sum of [`State::flow`] over all connections.
+    fn flow(&self) -> [u64; 3] {
+        let all: Vec<_> = self.inner.lock().connections.values().cloned().collect();
+        all.iter()
+            .map(|state| state.flow())
+            .fold([0; 3], |sum, one| std::array::from_fn(|n| sum[n] + one[n]))
+    }
+
+    fn due(&self, now: Instant) -> Due {
+        let mut inner = self.inner.lock();
+        let runs = inner.paths.iter().any(|path| path.is_attached());
+        let mut next = now + if runs { CLOSE_GLANCE } else { GLANCE };
+        let linger = match self.all.local < self.peer {
+            true => LINGER,
+            false => LONG_LINGER,
+        };
+        let best = self.best.borrow().clone();
+        for path in &inner.paths {
+            let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
+            // A suspect path may recover, or times out.
+            let linger = if path.is_suspect() { LONG_LINGER } else { linger };
+            match path.unused(is_best, now, linger) {
+                Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
+                Some(when) => next = next.min(when),
+                None => {}
+            }
+        }
+        inner.drop_dead();
+
+        let mut failed = Vec::new();
+        if inner.paths.is_empty() {
+            let since = *inner.pathless_since.get_or_insert(now);
+            let until = since + self.all.path_timeout;
+            if until <= now {
+                failed.extend(inner.connections.values().cloned());
+            } else {
+                next = next.min(until);
+            }
+        } else {
+            inner.pathless_since = None;
+        }
+        let end = inner.ends(now, self.all.path_linger, &mut next);
+        let needs_path = !inner.connections.is_empty() && !inner.ended;
+        // Sent under the lock, so that the latest value is the last one.
+        self.needs_path
+            .send_if_modified(|told| std::mem::replace(told, needs_path) != needs_path);
+        drop(inner);
+        Due { failed, next, end }
+    }
+
+    /// Ends the session: fails its connections and closes its paths.
+    pub(crate) fn end(&self, error: &ConnectionError, code: quinn::VarInt) {
+        let mut inner = self.inner.lock();
+        inner.ended = true;
+        let connections: Vec<_> = inner.connections.drain().map(|(_, state)| state).collect();
+        for path in inner.paths.drain(..) {
+            path.connection.close(code, b"");
+        }
+        // Nothing is accepted any more, so these values are final.
+        drop(inner);
+        for state in connections {
+            state.end(error.clone());
+        }
+        self.best.send_replace(None);
+        self.healthy.send_replace(false);
+        self.needs_path.send_replace(false);
+        self.news.notify_one();
+    }
+}
+
+impl Inner {
+    /// Whether the session ends now.
+    fn ends(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
+        if self.ended {
+            return true;
+        }
+        if self.guards > 0 || !self.connections.is_empty() {
+            self.unused_since = None;
+            return false;
+        }
+        let until = *self.unused_since.get_or_insert(now) + linger;
+        if until > now {
+            *next = (*next).min(until);
+            return false;
+        }
+        self.ended = true;
+        for path in self.paths.drain(..) {
+            path.connection.close(code::UNUSED, b"");
+        }
+        true
+    }
+
+    /// Whether it may be removed for another peer.
+    fn is_unused(&self) -> bool {
+        self.guards == 0 && self.connections.is_empty()
+    }
+
+    /// Sort key for removal: sessions unused for longest come first, newly created ones last. `None` if it is in use.
+    pub(crate) fn unused(&self) -> Option<(bool, Option<Instant>)> {
+        self.is_unused()
+            .then_some((self.unused_since.is_none(), self.unused_since))
+    }
+}

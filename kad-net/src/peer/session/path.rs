@@ -1,0 +1,128 @@
+//! Kinds of paths to a peer, and reports about the one in use.
+
+use std::any::Any;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kad_core::NodeId;
+
+/// How a path was established, best first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum PathKind {
+    /// Both nodes are in one local network.
+    Lan,
+    /// The peer was dialled at a public IPv6 address.
+    DirectV6,
+    /// The peer was dialled at a public IPv4 address.
+    DirectV4,
+    /// The peer was dialled at a port that its router forwards.
+    Mapped,
+    /// Hole punching opened both NATs.
+    Punched,
+    /// A relay forwards the encrypted packets.
+    Relayed,
+}
+
+impl PathKind {
+    /// Its number in the protocol.
+    pub(crate) const fn number(self) -> u8 {
+        match self {
+            Self::Lan => 0,
+            Self::DirectV6 => 1,
+            Self::DirectV4 => 2,
+            Self::Mapped => 3,
+            Self::Punched => 4,
+            Self::Relayed => 5,
+        }
+    }
+
+    pub(crate) const fn from_number(number: u8) -> Option<Self> {
+        Some(match number {
+            0 => Self::Lan,
+            1 => Self::DirectV6,
+            2 => Self::DirectV4,
+            3 => Self::Mapped,
+            4 => Self::Punched,
+            5 => Self::Relayed,
+            _ => return None,
+        })
+    }
+
+    /// The kind of a dialled path, judged by its address.
+    pub(crate) fn of_address(address: SocketAddr) -> Self {
+        match address.ip().to_canonical() {
+            std::net::IpAddr::V4(ip) if ip.is_private() || ip.is_loopback() || ip.is_link_local() => {
+                Self::Lan
+            }
+            std::net::IpAddr::V4(_) => Self::DirectV4,
+            std::net::IpAddr::V6(ip)
+                if ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local() =>
+            {
+                Self::Lan
+            }
+            std::net::IpAddr::V6(_) => Self::DirectV6,
+        }
+    }
+}
+
+impl std::fmt::Display for PathKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Lan => "in the same network",
+            Self::DirectV6 => "direct over IPv6",
+            Self::DirectV4 => "direct over IPv4",
+            Self::Mapped => "through a mapped port",
+            Self::Punched => "punched",
+            Self::Relayed => "relayed",
+        })
+    }
+}
+
+/// Properties of a new path.
+pub(crate) struct Path {
+    pub(crate) kind: PathKind,
+    /// The relay, if there is one.
+    pub(crate) relay: Option<NodeId>,
+    /// The address of the peer or relay.
+    pub(crate) remote: SocketAddr,
+    /// Whether this node dialled it.
+    pub(crate) dialled: bool,
+    /// How it was found, as a sentence.
+    pub(crate) why: Arc<str>,
+    /// Dropped with the path, for example a circuit at a relay.
+    pub(crate) keep: Option<Box<dyn Any + Send + Sync>>,
+}
+
+/// The path that a connection uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PathReport {
+    /// The kind; `None` while there is no path, for at most `QuicLimits::path_timeout`.
+    pub kind: Option<PathKind>,
+    /// The address of the peer or relay.
+    pub remote: Option<SocketAddr>,
+    /// The relay, if there is one.
+    pub relay: Option<NodeId>,
+    /// The round-trip time when the path was taken into use.
+    pub rtt: Option<Duration>,
+    /// Why this path is in use, as a sentence.
+    pub why: Arc<str>,
+    /// Paths used so far, including this one.
+    pub changes: u64,
+}
+
+impl PathReport {
+    /// There is no path.
+    pub(crate) fn of_none(why: &str, changes: u64) -> Self {
+        Self {
+            kind: None,
+            remote: None,
+            relay: None,
+            rtt: None,
+            why: why.into(),
+            changes,
+        }
+    }
+}

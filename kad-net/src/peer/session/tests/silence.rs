@@ -1,0 +1,153 @@
+//! Paths that stop delivering packets without notice.
+
+use std::sync::atomic::AtomicBool;
+
+use super::*;
+
+/// Forwards packets until it is switched off, like a NAT that loses a mapping or an unplugged cable.
+struct Middle {
+    address: SocketAddr,
+    mute: Arc<AtomicBool>,
+}
+
+impl Middle {
+    async fn before(to: SocketAddr) -> Self {
+        let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let mute = Arc::new(AtomicBool::new(false));
+        let muted = mute.clone();
+        tokio::spawn(async move {
+            let (mut buffer, mut client) = (vec![0; 70_000], None);
+            while let Ok((size, from)) = socket.recv_from(&mut buffer).await {
+                let next = match from == to {
+                    true => client,
+                    false => {
+                        client = Some(from);
+                        Some(to)
+                    }
+                };
+                if let (Some(next), false) = (next, muted.load(Ordering::Relaxed)) {
+                    let _ = socket.send_to(&buffer[..size], next).await;
+                }
+            }
+        });
+        Self { address, mute }
+    }
+}
+
+/// A silent path, on which `lost on the way` was written, stays in use until there is another one, carries nothing from
+/// then on, and is taken again when something comes over it.
+async fn goes_on_until_it_is_heard_of(
+    pair: &Pair,
+    middle: &Middle,
+    ours: &Connection,
+    other: &mut (impl tokio::io::AsyncRead + Unpin),
+) {
+    assert_eq!(
+        ours.path().borrow().kind,
+        Some(PathKind::Lan),
+        "it is better than none"
+    );
+    let _relayed = pair.path(PathKind::Relayed).await;
+    assert_eq!(ours.path().borrow().kind, Some(PathKind::Relayed));
+    let mut buffer = [0; 15];
+    soon(other.read_exact(&mut buffer)).await.unwrap();
+    assert_eq!(&buffer, b"lost on the way");
+    middle.mute.store(false, Ordering::Relaxed);
+    eventually("it is heard of, and taken again", || {
+        ours.path().borrow().kind == Some(PathKind::Lan)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_suspect_path_is_replaced_by_any_newer_one_until_a_packet_arrives_on_it() {
+    let pair = Pair::new();
+    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
+    let direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let (ours, theirs) = pair.connect().await;
+    let (mut one, mut other) = opened(&ours, &theirs).await;
+    middle.mute.store(true, Ordering::Relaxed);
+    pair.a.network_changed();
+    one.write_all(b"lost on the way").await.unwrap();
+    goes_on_until_it_is_heard_of(&pair, &middle, &ours, &mut other).await;
+    assert!(direct.connection.close_reason().is_none());
+}
+
+#[tokio::test]
+async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
+    let pair = Pair::new();
+    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
+    let _direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let (ours, theirs) = pair.connect().await;
+    let (mut one, mut other) = opened(&ours, &theirs).await;
+    one.write_all(b"the last word").await.unwrap();
+    let mut buffer = [0; 13];
+    soon(other.read_exact(&mut buffer)).await.unwrap();
+    let guard = pair.b.peers.sessions.known(&pair.a.local().id).unwrap();
+    let mut healthy = guard.session().healthy();
+    soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
+    let mut silences = pair.b.peers.sessions.silences();
+    silences.borrow_and_update();
+    middle.mute.store(true, Ordering::Relaxed);
+    let muted = tokio::time::Instant::now();
+    soon(healthy.wait_for(|healthy| !*healthy)).await.unwrap();
+    assert!(silences.has_changed().unwrap(), "the relays are not told");
+    // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a second later.
+    assert!(muted.elapsed() < Duration::from_secs(6), "{:?}", muted.elapsed());
+    // It is believed again as soon as something comes.
+    middle.mute.store(false, Ordering::Relaxed);
+    soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_silent_path_is_suspect_before_quic_closes_it_and_used_again_once_it_recovers() {
+    let pair = Pair::new();
+    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
+    let direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let (ours, theirs) = pair.connect().await;
+    let (mut one, mut other) = opened(&ours, &theirs).await;
+    let mut healthy = pair.guard.session().healthy();
+    soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
+    middle.mute.store(true, Ordering::Relaxed);
+    one.write_all(b"lost on the way").await.unwrap();
+    soon(healthy.wait_for(|healthy| !healthy)).await.unwrap();
+    assert!(
+        direct.connection.close_reason().is_none(),
+        "it is suspect before QUIC closes it"
+    );
+    goes_on_until_it_is_heard_of(&pair, &middle, &ours, &mut other).await;
+}
+
+/// As after an outage of a minute: QUIC has waited twice as long after each try, and would for as long again.
+#[tokio::test]
+async fn both_directions_continue_at_once_after_an_outage() {
+    let pair = Pair::new();
+    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
+    let _path = pair.path_at(PathKind::Lan, middle.address).await;
+    let (ours, theirs) = pair.connect().await;
+    for (writes, reads) in [(&ours, &theirs), (&theirs, &ours)] {
+        let (mut one, mut other) = opened(writes, reads).await;
+        let writing = tokio::spawn(async move {
+            for _ in 0..2_000 {
+                one.write_all(&[7; 10_000]).await.unwrap();
+            }
+            one.shutdown().await.unwrap();
+        });
+        let mut first = vec![0; 100_000];
+        soon(other.read_exact(&mut first)).await.unwrap();
+        middle.mute.store(true, Ordering::Relaxed);
+        let outage = Duration::from_secs(8);
+        tokio::time::sleep(outage).await;
+        middle.mute.store(false, Ordering::Relaxed);
+        let back = tokio::time::Instant::now();
+        let _next = pair.path_at(PathKind::Lan, middle.address).await;
+        // More than had come before the outage.
+        let mut rest = vec![0; 8_000_000];
+        soon(other.read_exact(&mut rest)).await.unwrap();
+        assert!(back.elapsed() < outage, "{:?}", back.elapsed());
+        soon(other.read_to_end(&mut rest)).await.unwrap();
+        assert_eq!(rest.len(), 19_900_000);
+        soon(writing).await.unwrap();
+    }
+}

@@ -1,0 +1,195 @@
+//! Received packets of connections that change their path, sorted by endpoint.
+//!
+//! Connection ids of these endpoints have the first bit set, all others have it clear.
+
+use std::collections::{HashMap, VecDeque};
+use std::net::{SocketAddr, SocketAddrV6};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quinn::udp::EcnCodepoint;
+
+use super::packet::FIXED_BIT;
+use crate::mutex::Mutex;
+use crate::quic::address::canonical;
+use crate::quic::counters::{Count, SocketCounters};
+
+/// Queued bytes for one endpoint, as many as a socket buffer holds. Full: new packets are dropped, and QUIC sends them
+/// again.
+const MAX_WAITING: usize = 1024 * 1024;
+
+/// Client addresses whose answers are observed. Full: all are removed, and an outage then lasts until the next QUIC
+/// probe.
+const MAX_CLIENTS: usize = 1024;
+
+/// Time without an answer that counts as an outage, and not as packet loss at a busy relay.
+const SILENT: Duration = Duration::from_secs(5);
+
+/// The first bit of these connection ids.
+const MARK: u16 = 1 << 15;
+
+/// The number of the endpoint for inbound connections.
+pub(crate) const ACCEPTING: u16 = MARK;
+
+/// The bit of long headers, which only handshakes have.
+pub(crate) const LONG: u8 = 0x80;
+
+/// The endpoint of a packet; `None` if its connection is bound to one path.
+fn endpoint_of(packet: &[u8]) -> Option<u16> {
+    // RFC 9000, section 17: the connection id follows the first byte, in long headers after the version and a length.
+    let id = match packet.first()? & (LONG | FIXED_BIT) {
+        FIXED_BIT => packet.get(1..3)?,
+        0xc0 => packet.get(6..8)?,
+        _ => return None,
+    };
+    let number = u16::from_be_bytes([id[0], id[1]]);
+    (number & MARK != 0).then_some(number)
+}
+
+/// The inboxes of all endpoints.
+pub(crate) struct Inboxes {
+    line: Arc<SocketCounters>,
+    pub(crate) accepting: Arc<Inbox>,
+    pub(crate) dialled: Mutex<HashMap<u16, Arc<Inbox>>>,
+}
+
+impl Inboxes {
+    pub(crate) fn new(line: Arc<SocketCounters>) -> Self {
+        Self {
+            line,
+            accepting: Arc::default(),
+            dialled: Mutex::default(),
+        }
+    }
+
+    /// Queues a batch of datagrams of `stride` bytes each, if all are for one endpoint here. Returns whether they are.
+    pub(crate) fn take(
+        &self,
+        from: SocketAddr,
+        batch: &[u8],
+        stride: usize,
+        ecn: Option<EcnCodepoint>,
+    ) -> bool {
+        let Some(number) = endpoint_of(batch) else {
+            return false;
+        };
+        let mut others = batch.chunks(stride.max(1)).skip(1);
+        if !others.all(|packet| endpoint_of(packet) == Some(number)) {
+            return false;
+        }
+        let inbox = match number {
+            ACCEPTING => Some(self.accepting.clone()),
+            _ => self.dialled.lock().get(&number).cloned(),
+        };
+        let Some(inbox) = inbox else {
+            // A stateless reset, which has random bytes, or a packet of a closed connection. The DHT endpoint handles
+            // both.
+            return false;
+        };
+        if !inbox.push(from, batch, stride, ecn) {
+            self.line.count(Count::Overflow);
+        }
+        true
+    }
+
+    /// Creates an inbox with an unused number.
+    pub(crate) fn open(&self) -> Option<(u16, Arc<Inbox>)> {
+        let mut dialled = self.dialled.lock();
+        let number = (1..MARK).map(|n| MARK | n).find(|n| !dialled.contains_key(n))?;
+        let inbox = Arc::<Inbox>::default();
+        dialled.insert(number, inbox.clone());
+        Some((number, inbox))
+    }
+}
+
+/// Received packets of one endpoint.
+#[derive(Default)]
+pub(crate) struct Inbox(pub(crate) Mutex<Waiting>);
+
+#[derive(Default)]
+pub(crate) struct Waiting {
+    pub(crate) batches: VecDeque<Batch>,
+    pub(crate) bytes: usize,
+    pub(crate) waker: Option<Waker>,
+    clients: HashMap<SocketAddr, Client>,
+}
+
+pub(crate) struct Batch {
+    pub(crate) from: SocketAddr,
+    pub(crate) datagrams: Bytes,
+    pub(crate) stride: usize,
+    pub(crate) ecn: Option<EcnCodepoint>,
+}
+
+/// An address of a client.
+#[derive(Default)]
+struct Client {
+    /// The first and last packet sent since the latest answer.
+    unanswered: Option<(Instant, Instant)>,
+    outages: u32,
+}
+
+impl Inbox {
+    /// Returns whether there was room.
+    fn push(&self, from: SocketAddr, batch: &[u8], stride: usize, ecn: Option<EcnCodepoint>) -> bool {
+        let mut waiting = self.0.lock();
+        if waiting.bytes + batch.len() > MAX_WAITING {
+            return false;
+        }
+        // A handshake stays at one address.
+        let from = match batch.first().is_some_and(|first| first & LONG == 0) {
+            true => waiting.heard(from),
+            false => from,
+        };
+        waiting.bytes += batch.len();
+        waiting.batches.push_back(Batch {
+            from,
+            datagrams: Bytes::copy_from_slice(batch),
+            stride,
+            ecn,
+        });
+        let waker = waiting.waker.take();
+        drop(waiting);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+        true
+    }
+}
+
+impl Waiting {
+    /// The source address for quinn, which changes after each outage. So quinn continues at once, as after a migration,
+    /// and not only with its next probe, which may take as long again as the outage.
+    fn heard(&mut self, from: SocketAddr) -> SocketAddr {
+        let Some(client) = self.clients.get_mut(&canonical(from)) else {
+            return from;
+        };
+        if client
+            .unanswered
+            .take()
+            .is_some_and(|(first, last)| last - first >= SILENT)
+        {
+            client.outages += 1;
+        }
+        numbered(from, client.outages)
+    }
+
+    pub(crate) fn sent(&mut self, to: SocketAddr) {
+        if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&to) {
+            self.clients.clear();
+        }
+        let (client, now) = (self.clients.entry(to).or_default(), Instant::now());
+        client.unanswered.get_or_insert((now, now)).1 = now;
+    }
+}
+
+/// Puts a number into a field of the address that `canonical` ignores.
+fn numbered(address: SocketAddr, number: u32) -> SocketAddr {
+    match address {
+        _ if number == 0 => address,
+        SocketAddr::V4(v4) => SocketAddrV6::new(v4.ip().to_ipv6_mapped(), v4.port(), number, 0).into(),
+        SocketAddr::V6(v6) => SocketAddrV6::new(*v6.ip(), v6.port(), number, v6.scope_id()).into(),
+    }
+}

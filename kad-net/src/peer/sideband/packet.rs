@@ -1,0 +1,204 @@
+//! The encoding of the packets beside QUIC, and the authentication of hole-punching packets.
+
+use crate::nat::relay::{MAX_DATAGRAM, SessionId};
+
+const PUNCH: u8 = 0x01;
+const RELAY: u8 = 0x02;
+const PROBE: u8 = 0x03;
+
+/// The fixed bit, set in every QUIC packet and clear in these.
+pub(crate) const FIXED_BIT: u8 = 0x40;
+
+/// Size of the type and the session id before a relayed datagram.
+const RELAY_HEADER: usize = 9;
+
+/// Size of the largest packet: a relayed datagram with its header.
+pub(crate) const MAX_PACKET: usize = RELAY_HEADER + MAX_DATAGRAM;
+
+/// A packet that is not QUIC. Numbers are in network byte order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Packet<'a> {
+    /// `01 session(8) mac(8)`: opens the NAT of the sender and reveals its address to the receiver.
+    Punch { session: SessionId, mac: [u8; 8] },
+    /// `02 session(8) datagram`: the same to and from a relay, which forwards it unchanged.
+    Relay { session: SessionId, datagram: &'a [u8] },
+    /// `03 nonce(16)`: proves that the destination address is reachable.
+    Probe { nonce: [u8; 16] },
+}
+
+impl<'a> Packet<'a> {
+    /// `None` unless the bytes are exactly one packet.
+    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let (&kind, body) = bytes.split_first()?;
+        match kind {
+            PUNCH => {
+                let (session, mac) = body.split_first_chunk()?;
+                Some(Self::Punch {
+                    session: SessionId(u64::from_be_bytes(*session)),
+                    mac: mac.try_into().ok()?,
+                })
+            }
+            RELAY => {
+                let (session, datagram) = body.split_first_chunk()?;
+                Some(Self::Relay {
+                    session: SessionId(u64::from_be_bytes(*session)),
+                    datagram,
+                })
+            }
+            PROBE => Some(Self::Probe {
+                nonce: body.try_into().ok()?,
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns the size; `None` if the datagram is too large to be relayed.
+    pub(crate) fn write(&self, to: &mut [u8; MAX_PACKET]) -> Option<usize> {
+        let (kind, first, rest): (u8, &[u8], &[u8]) = match self {
+            Self::Punch { session, mac } => (PUNCH, &session.0.to_be_bytes(), mac),
+            Self::Relay { session, datagram } => (RELAY, &session.0.to_be_bytes(), datagram),
+            Self::Probe { nonce } => (PROBE, nonce, &[]),
+        };
+        let (first_end, end) = (1 + first.len(), 1 + first.len() + rest.len());
+        to[0] = kind;
+        to[1..first_end].copy_from_slice(first);
+        to.get_mut(first_end..end)?.copy_from_slice(rest);
+        Some(end)
+    }
+}
+
+/// The end of a circuit that sends, so that a reflected packet does not count as one of the peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// The end that opened the circuit.
+    Opener,
+    /// The other end.
+    Answerer,
+}
+
+impl Side {
+    pub(crate) const fn other(self) -> Self {
+        match self {
+            Self::Opener => Self::Answerer,
+            Self::Answerer => Self::Opener,
+        }
+    }
+}
+
+/// A secret of both ends, exported from their relayed connection, so that neither the relay nor others can forge
+/// hole-punching packets.
+#[derive(Clone)]
+pub(crate) struct PunchKey(pub(crate) [u8; 32]);
+
+impl PunchKey {
+    pub(crate) fn mac(&self, session: SessionId, from: Side) -> [u8; 8] {
+        let mut message = [0; 9];
+        message[..8].copy_from_slice(&session.0.to_be_bytes());
+        message[8] = match from {
+            Side::Opener => 0,
+            Side::Answerer => 1,
+        };
+        let hash = blake3::keyed_hash(&self.0, &message);
+        let mut mac = [0; 8];
+        mac.copy_from_slice(&hash.as_bytes()[..8]);
+        mac
+    }
+
+    /// Compares the MAC in constant time.
+    pub(crate) fn fits(&self, session: SessionId, from: Side, mac: [u8; 8]) -> bool {
+        let differ = self
+            .mac(session, from)
+            .iter()
+            .zip(mac)
+            .fold(0, |acc, (one, other)| acc | (one ^ other));
+        differ == 0
+    }
+}
+
+/// Hides the key.
+impl std::fmt::Debug for PunchKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PunchKey")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn bytes(packet: &Packet<'_>) -> Vec<u8> {
+        let mut buffer = [0xff; MAX_PACKET];
+        let size = packet.write(&mut buffer).unwrap();
+        buffer[..size].to_vec()
+    }
+
+    #[test]
+    fn packets_have_the_documented_bytes() {
+        let session = SessionId(0x0102_0304_0506_0708);
+        let punch = Packet::Punch { session, mac: [9; 8] };
+        assert_eq!(bytes(&punch), [1, 1, 2, 3, 4, 5, 6, 7, 8, 9, 9, 9, 9, 9, 9, 9, 9]);
+        let relay = Packet::Relay {
+            session,
+            datagram: b"\xc0quic",
+        };
+        assert_eq!(bytes(&relay), *b"\x02\x01\x02\x03\x04\x05\x06\x07\x08\xc0quic");
+        let mut probe = vec![3];
+        probe.extend([7; 16]);
+        assert_eq!(bytes(&Packet::Probe { nonce: [7; 16] }), probe);
+    }
+
+    #[test]
+    fn a_datagram_that_is_too_large_is_not_written() {
+        let session = SessionId(1);
+        let (fits, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
+        let mut to = [0; MAX_PACKET];
+        assert_eq!(
+            Packet::Relay {
+                session,
+                datagram: &fits
+            }
+            .write(&mut to),
+            Some(MAX_PACKET)
+        );
+        assert_eq!(
+            Packet::Relay {
+                session,
+                datagram: &larger
+            }
+            .write(&mut to),
+            None
+        );
+    }
+
+    proptest! {
+        #[test]
+        fn parsed_packets_are_written_unchanged_and_are_not_quic(data in prop::collection::vec(any::<u8>(), 0..40), kind in 0u8..6) {
+            let mut data = data;
+            if let Some(first) = data.first_mut() {
+                *first = if kind < 5 { kind } else { *first };
+            }
+            if let Some(packet) = Packet::parse(&data) {
+                prop_assert_eq!(bytes(&packet), data.clone());
+                prop_assert_eq!(data[0] & FIXED_BIT, 0);
+            }
+        }
+    }
+
+    #[test]
+    fn a_mac_is_of_one_session_one_side_and_one_key() {
+        let key = PunchKey([1; 32]);
+        let mac = key.mac(SessionId(5), Side::Opener);
+        assert!(key.fits(SessionId(5), Side::Opener, mac));
+        assert!(!key.fits(SessionId(5), Side::Answerer, mac));
+        assert!(!key.fits(SessionId(6), Side::Opener, mac));
+        assert!(!PunchKey([2; 32]).fits(SessionId(5), Side::Opener, mac));
+        for bit in 0..64 {
+            let mut other = mac;
+            other[bit / 8] ^= 1 << (bit % 8);
+            assert!(!key.fits(SessionId(5), Side::Opener, other));
+        }
+        assert_eq!(format!("{key:?}"), "PunchKey");
+    }
+}

@@ -1,0 +1,123 @@
+//! Routes through relays. quinn sees the other end as an ordinary peer with a virtual address.
+//!
+//! ```text
+//!   quinn ─ to a virtual address ─► Carrier ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
+//! ```
+//!
+//! Packets to a virtual address leave in RELAY packets, and those of the other end arrive from that address. So QUIC
+//! runs end to end, and the relay cannot read it.
+//!
+//! Virtual addresses share one unique local prefix and have a random host part, so that peers cannot guess them. The
+//! UDP sockets neither accept packets from them nor send any there.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use crate::mutex::Mutex;
+use crate::nat::relay::SessionId;
+use crate::quic::address::{VIRTUAL_PREFIX, canonical};
+
+/// Concurrent routes: two relays for each of about thirty peers. Full: no further relayed connection is possible.
+pub(crate) const MAX_ROUTES: usize = 64;
+
+/// The host part of the address of every endpoint.
+const OWN_HOST: u128 = 1;
+
+/// The port of all virtual addresses.
+const VIRTUAL_PORT: u16 = 1;
+
+/// The address of the peer for each endpoint that dials a connection which changes its path.
+pub(crate) const PEER: SocketAddr = SocketAddr::new(
+    IpAddr::V6(Ipv6Addr::from_bits(VIRTUAL_PREFIX | OWN_HOST)),
+    VIRTUAL_PORT,
+);
+
+/// The routes through relays.
+#[derive(Default)]
+pub(crate) struct Relayed {
+    random: RandomState,
+    inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    drawn: u64,
+    /// Virtual addresses by relay and session, for received packets.
+    virtual_addresses: HashMap<(SocketAddr, SessionId), SocketAddr>,
+    /// Relays and sessions by virtual address, for sent packets.
+    behind: HashMap<SocketAddr, (SocketAddr, SessionId)>,
+}
+
+/// A route to one peer through a relay, until it is dropped.
+pub(crate) struct Route {
+    virtual_address: SocketAddr,
+    relayed: Arc<Relayed>,
+}
+
+impl Route {
+    /// The virtual address of the peer.
+    pub(crate) const fn virtual_address(&self) -> SocketAddr {
+        self.virtual_address
+    }
+}
+
+impl fmt::Debug for Route {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Route")
+            .field("virtual_address", &self.virtual_address)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Drop for Route {
+    fn drop(&mut self) {
+        let mut inner = self.relayed.inner.lock();
+        if let Some(place) = inner.behind.remove(&self.virtual_address) {
+            inner.virtual_addresses.remove(&place);
+        }
+    }
+}
+
+impl Relayed {
+    pub(crate) fn route(this: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
+        let place = (canonical(relay), session);
+        let mut inner = this.inner.lock();
+        if inner.behind.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&place) {
+            return None;
+        }
+        let virtual_address = loop {
+            // A keyed hash of a counter, which cannot be predicted without the key.
+            inner.drawn += 1;
+            let host = u128::from(this.random.hash_one(inner.drawn));
+            let virtual_address =
+                SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX | host), VIRTUAL_PORT));
+            if host > OWN_HOST && !inner.behind.contains_key(&virtual_address) {
+                break virtual_address;
+            }
+        };
+        inner.virtual_addresses.insert(place, virtual_address);
+        inner.behind.insert(virtual_address, place);
+        drop(inner);
+        Some(Route {
+            virtual_address,
+            relayed: this.clone(),
+        })
+    }
+
+    /// The relay and the session of a virtual address.
+    pub(crate) fn behind(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
+        self.inner.lock().behind.get(&virtual_address).copied()
+    }
+
+    /// The virtual address of the other end, if a RELAY packet belongs to a route of this node.
+    pub(crate) fn source(&self, relay: SocketAddr, session: SessionId) -> Option<SocketAddr> {
+        self.inner
+            .lock()
+            .virtual_addresses
+            .get(&(relay, session))
+            .copied()
+    }
+}

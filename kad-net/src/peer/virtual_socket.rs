@@ -1,0 +1,274 @@
+//! The sockets of QUIC connections that change their path, one for each application connection.
+//!
+//! ```text
+//!   dialled:   quinn ─► Carrier ─► the path in use ────────────────────────┐
+//!   accepted:  quinn ─► Carrier ─► where the peer's last packet came from ─┼─► socket, or relay
+//!                          ▲                                               │
+//!                       Inbox ◄── by the destination connection id ◄───────┘
+//! ```
+//!
+//! The client chooses the path for both directions (RFC 9000, section 9): it sends from another address, and the server
+//! follows after a path validation. For the client the server never moves, as all packets with a connection id of its
+//! endpoint seem to come from one address. So each dialled connection has an endpoint of its own.
+
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, UdpPoller};
+
+use super::endpoint::{PeerSetup, data_transport};
+use super::sideband::Sideband;
+use super::sideband::inboxes::{ACCEPTING, Inbox, LONG};
+use super::sideband::routes::PEER;
+use crate::quic::address::canonical;
+use crate::quic::endpoint::{ResetKey, Setup};
+
+/// Batches passed to quinn at once.
+const BATCHES: usize = 4;
+
+/// The socket of such an endpoint.
+pub(crate) struct Carrier {
+    sideband: Arc<Sideband>,
+    inbox: Arc<Inbox>,
+    /// The destination of all packets of a client; a server sends to the address of the client.
+    to: Option<SocketAddr>,
+    /// Whether the UDP socket had no room.
+    is_full: AtomicBool,
+}
+
+impl Carrier {
+    /// The endpoint that accepts all connections of applications.
+    pub(crate) fn endpoint(
+        setup: &Setup,
+        peers: &PeerSetup,
+        sideband: Arc<Sideband>,
+    ) -> io::Result<Endpoint> {
+        let socket = Self::new(sideband.inboxes().accepting.clone(), sideband, None);
+        let server = Some(peers.server.clone());
+        setup.reset.endpoint_over(socket, server, Some(ACCEPTING))
+    }
+
+    fn new(inbox: Arc<Inbox>, sideband: Arc<Sideband>, to: Option<SocketAddr>) -> Arc<Self> {
+        Arc::new(Self {
+            sideband,
+            inbox,
+            to,
+            is_full: AtomicBool::new(false),
+        })
+    }
+}
+
+impl AsyncUdpSocket for Carrier {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller {
+            carrier: self,
+            waits: Vec::new(),
+        })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let to = self.to.unwrap_or_else(|| canonical(transmit.destination));
+        let is_long = transmit.contents.first().is_some_and(|first| first & LONG != 0);
+        let accepts = Arc::ptr_eq(&self.inbox, &self.sideband.inboxes().accepting);
+        if accepts && !is_long {
+            // Not during handshakes, which any node can begin.
+            self.inbox.0.lock().sent(to);
+        }
+        let sent = self.sideband.send_quic(to, transmit);
+        if sent.is_err() {
+            self.is_full.store(true, Ordering::Release);
+        }
+        sent
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut waiting = self.inbox.0.lock();
+        let mut count = 0;
+        for (buf, meta) in bufs.iter_mut().zip(meta).take(BATCHES) {
+            let Some(batch) = waiting.batches.pop_front() else {
+                break;
+            };
+            waiting.bytes -= batch.datagrams.len();
+            let size = batch.datagrams.len().min(buf.len());
+            buf[..size].copy_from_slice(&batch.datagrams[..size]);
+            *meta = RecvMeta {
+                addr: self.to.map_or(batch.from, |_| PEER),
+                len: size,
+                stride: batch.stride,
+                ecn: batch.ecn,
+                dst_ip: None,
+            };
+            count += 1;
+        }
+        if count > 0 {
+            return Poll::Ready(Ok(count));
+        }
+        waiting.waker = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(PEER)
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        let socket = self
+            .sideband
+            .socket_for(self.to.map_or_else(|| [0; 4].into(), |to| to.ip()));
+        socket.map_or(1, |socket| socket.max_transmit_segments())
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        let socket = self.sideband.socket_for([0; 4].into());
+        let socket = socket.or_else(|| self.sideband.socket_for(Ipv6Addr::UNSPECIFIED.into()));
+        socket.map_or(1, |socket| socket.max_receive_segments())
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}
+
+impl fmt::Debug for Carrier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Carrier")
+    }
+}
+
+/// Waits for the UDP sockets only if one had no room, as an application may keep a connection for longer than the
+/// transport keeps its ports.
+#[derive(Debug)]
+struct Poller {
+    carrier: Arc<Carrier>,
+    waits: Vec<Pin<Box<dyn UdpPoller>>>,
+}
+
+impl UdpPoller for Poller {
+    fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.waits.is_empty() {
+            if !self.carrier.is_full.swap(false, Ordering::AcqRel) {
+                return Poll::Ready(Ok(()));
+            }
+            let families = [IpAddr::V4([0; 4].into()), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
+            let sockets = families
+                .into_iter()
+                .filter_map(|ip| self.carrier.sideband.socket_for(ip));
+            self.waits = sockets.map(|socket| socket.create_io_poller()).collect();
+        }
+        self.waits
+            .retain_mut(|socket| socket.as_mut().poll_writable(cx).is_pending());
+        match self.waits.is_empty() {
+            true => Poll::Ready(Ok(())),
+            false => Poll::Pending,
+        }
+    }
+}
+
+/// Dials connections that change their path.
+pub(crate) struct Dialler {
+    sideband: Arc<Sideband>,
+    reset: ResetKey,
+    client: ClientConfig,
+}
+
+impl Dialler {
+    pub(crate) fn new(setup: &Setup, peers: &PeerSetup, sideband: Arc<Sideband>) -> Self {
+        Self {
+            sideband,
+            reset: setup.reset.clone(),
+            client: peers.path.clone(),
+        }
+    }
+
+    /// The endpoint that dials paths through relays. A client accepts packets only from the address that it dialled, so
+    /// it cannot share the endpoint whose source addresses change after an outage.
+    pub(crate) fn relayed(&self) -> io::Result<Endpoint> {
+        let (number, inbox) = self
+            .sideband
+            .inboxes()
+            .open()
+            .ok_or(io::ErrorKind::QuotaExceeded)?;
+        let carrier = Carrier::new(inbox, self.sideband.clone(), None);
+        self.reset.endpoint_over(carrier, None, Some(number))
+    }
+
+    /// Creates an endpoint for one connection, whose packets go to this address first.
+    pub(crate) fn endpoint(&self, to: SocketAddr) -> io::Result<Migrating> {
+        let (number, inbox) = self
+            .sideband
+            .inboxes()
+            .open()
+            .ok_or(io::ErrorKind::QuotaExceeded)?;
+        let carrier = Carrier::new(inbox, self.sideband.clone(), Some(to));
+        let endpoint = self.reset.endpoint_over(carrier.clone(), None, Some(number));
+        if endpoint.is_err() {
+            self.sideband.inboxes().dialled.lock().remove(&number);
+        }
+        let paths = Arc::new(AtomicU64::new(0));
+        let mut client = self.client.clone();
+        client.transport_config(Arc::new(data_transport(paths.clone())));
+        Ok(Migrating {
+            endpoint: endpoint?,
+            client,
+            number,
+            carrier,
+            paths,
+        })
+    }
+}
+
+/// The endpoint of a dialled connection.
+pub(crate) struct Migrating {
+    endpoint: Endpoint,
+    client: ClientConfig,
+    number: u16,
+    carrier: Arc<Carrier>,
+    /// Number of earlier paths.
+    paths: Arc<AtomicU64>,
+}
+
+impl Migrating {
+    pub(crate) fn connect(&self, name: &str) -> Result<quinn::Connecting, quinn::ConnectError> {
+        self.endpoint.connect_with(self.client.clone(), PEER, name)
+    }
+
+    /// Sends packets to this address from now on, or again after an outage.
+    pub(crate) fn migrate(&mut self, to: SocketAddr) {
+        let carrier = Carrier::new(
+            self.carrier.inbox.clone(),
+            self.carrier.sideband.clone(),
+            Some(to),
+        );
+        self.carrier = carrier.clone();
+        self.paths.fetch_add(1, Ordering::Relaxed);
+        // quinn sends a PING then. It shows the new path to the server, and its acknowledgement ends an outage at once.
+        let _ = self.endpoint.rebind_abstract(carrier);
+    }
+
+    /// Waits until the peer knows that the connection is closed, or is lost.
+    pub(crate) async fn over(self) {
+        self.endpoint.wait_idle().await;
+    }
+}
+
+impl Drop for Migrating {
+    fn drop(&mut self) {
+        self.carrier
+            .sideband
+            .inboxes()
+            .dialled
+            .lock()
+            .remove(&self.number);
+    }
+}

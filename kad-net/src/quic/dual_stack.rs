@@ -1,0 +1,233 @@
+//! IPv4 and IPv6: which one has a route, which one is dialled first, and the addresses at which peers were reached in
+//! each.
+//!
+//! A machine may have a socket but no route for an address family, and packets are lost silently then. So the operating
+//! system is asked for a route before each dial. Dual-stack peers are dialled over either family, half of them each, as
+//! a node needs connections in both to learn its addresses.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use kad_core::{Duration, Instant, NodeId};
+
+use super::address::QuicAddress;
+use crate::mutex::Mutex;
+use crate::nat::prefix::Family;
+
+/// Peers whose addresses are remembered, several times the size of a routing table. Full: the one reached longest ago
+/// is removed.
+const MAX_PEERS: usize = 2048;
+
+/// Claimed addresses in the other address family that wait to be dialled. Full: further ones are ignored until they are
+/// claimed again.
+const MAX_CLAIMS: usize = 64;
+
+/// How long an address stays valid after a peer was reached there.
+const LIFETIME: Duration = Duration::from_secs(60 * 60);
+
+/// Whether the operating system has a route. Connecting a UDP socket looks it up without sending anything.
+pub(crate) fn has_route(to: IpAddr) -> bool {
+    let any: IpAddr = match Family::of(to) {
+        Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
+        Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let looked_up = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((to.to_canonical(), 9)));
+    looked_up.is_ok()
+}
+
+/// Whether there is a route to the internet in this address family. The addresses are reserved for documentation (RFC
+/// 5737, RFC 3849) and lie behind the default route.
+pub(crate) fn has_default_route(family: Family) -> bool {
+    has_route(match family {
+        Family::V4 => Ipv4Addr::new(198, 51, 100, 1).into(),
+        Family::V6 => Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into(),
+    })
+}
+
+/// Whether there is no route to this address, while the other address family works. Without any network, dials wait for
+/// one.
+pub(crate) fn is_unroutable(to: IpAddr) -> bool {
+    !has_route(to) && has_default_route(Family::of(to).other())
+}
+
+/// The address family in which a dual-stack peer is dialled first. Both ends choose the same one, so that they share
+/// one connection.
+pub(crate) fn first_for(local: NodeId, peer: NodeId) -> Family {
+    match (local.to_bytes()[31] ^ peer.to_bytes()[31]) & 1 {
+        0 => Family::V4,
+        _ => Family::V6,
+    }
+}
+
+/// The addresses at which this node has reached peers, in each address family. They may be passed on to others; claimed
+/// addresses are dialled first.
+#[derive(Default)]
+pub(crate) struct AddressBook(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    peers: BTreeMap<NodeId, PeerAddresses>,
+    claims: VecDeque<(NodeId, SocketAddr)>,
+}
+
+#[derive(Default)]
+struct PeerAddresses {
+    v4: Option<(SocketAddr, Instant)>,
+    v6: Option<(SocketAddr, Instant)>,
+}
+
+impl PeerAddresses {
+    const fn of(&self, family: Family) -> Option<(SocketAddr, Instant)> {
+        match family {
+            Family::V4 => self.v4,
+            Family::V6 => self.v6,
+        }
+    }
+
+    fn last(&self) -> Option<Instant> {
+        let at = |place: Option<(SocketAddr, Instant)>| place.map(|(_, at)| at);
+        at(self.v4).max(at(self.v6))
+    }
+}
+
+impl AddressBook {
+    /// A dial to this address reached the authenticated peer.
+    pub(crate) fn note(&self, now: Instant, peer: NodeId, at: SocketAddr) {
+        let mut inner = self.0.lock();
+        let peers = &mut inner.peers;
+        if peers.len() >= MAX_PEERS && !peers.contains_key(&peer) {
+            let oldest = peers.iter().min_by_key(|(_, places)| places.last());
+            if let Some(oldest) = oldest.map(|(id, _)| *id) {
+                peers.remove(&oldest);
+            }
+        }
+        let places = peers.entry(peer).or_default();
+        match Family::of(at.ip()) {
+            Family::V4 => places.v4 = Some((at, now)),
+            Family::V6 => places.v6 = Some((at, now)),
+        }
+    }
+
+    /// The peer does not answer there any more.
+    pub(crate) fn forget(&self, peer: NodeId, at: SocketAddr) {
+        if let Some(places) = self.0.lock().peers.get_mut(&peer) {
+            let there = |place: &mut (SocketAddr, Instant)| place.0 == at;
+            // Neither address is known any more.
+            let _ = places.v4.take_if(there);
+            let _ = places.v6.take_if(there);
+        }
+    }
+
+    /// The address at which a peer was reached in this family.
+    pub(crate) fn place(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
+        let (at, since) = self.0.lock().peers.get(peer)?.of(family)?;
+        (now.since(since) < LIFETIME).then_some(at)
+    }
+
+    /// The address of a peer in both families, if it was reached in the other one.
+    pub(crate) fn address(&self, now: Instant, peer: &NodeId, met: SocketAddr) -> Option<QuicAddress> {
+        let other = self.place(now, peer, Family::of(met.ip()).other())?;
+        QuicAddress::new(&[met, other])
+    }
+
+    /// A claimed address of the peer in the other family.
+    pub(crate) fn claim(&self, now: Instant, peer: NodeId, at: SocketAddr) {
+        let known = self.place(now, &peer, Family::of(at.ip())).is_some();
+        if known {
+            return;
+        }
+        let claims = &mut self.0.lock().claims;
+        if let Some(claim) = claims.iter_mut().find(|claim| claim.0 == peer) {
+            claim.1 = at;
+        } else if claims.len() < MAX_CLAIMS {
+            claims.push_back((peer, at));
+        }
+    }
+
+    /// Removes some claims, the oldest first.
+    pub(crate) fn take_claims(&self, most: usize) -> Vec<(NodeId, SocketAddr)> {
+        let claims = &mut self.0.lock().claims;
+        let taken = most.min(claims.len());
+        claims.drain(..taken).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn peer(n: u64) -> NodeId {
+        NodeId::from_limbs([n, 0, 0, n])
+    }
+
+    fn at(secs: u64) -> Instant {
+        Instant::from_micros(secs * 1_000_000)
+    }
+
+    #[test]
+    fn a_peer_has_the_addresses_at_which_it_was_reached_as_long_as_they_are_fresh() {
+        let reached = AddressBook::default();
+        let v4: SocketAddr = "8.8.8.8:4001".parse().unwrap();
+        let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
+        let told = |secs, met: SocketAddr| {
+            let both = reached.address(at(secs), &peer(1), met);
+            both.unwrap_or_else(|| met.into()).to_string()
+        };
+        assert_eq!(told(0, v4), "8.8.8.8:4001");
+        reached.note(at(0), peer(1), v6);
+        assert_eq!(told(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(told(1, v6), "[2001:db8::1]:4001", "nobody reached it over IPv4");
+        reached.note(at(10), peer(1), v4);
+        assert_eq!(told(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(told(3_600, v4), "8.8.8.8:4001", "too long ago");
+        let elsewhere = "[2001:db8::2]:4001".parse().unwrap();
+        reached.note(at(20), peer(1), v6);
+        reached.forget(peer(1), elsewhere);
+        assert_eq!(told(21, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        reached.forget(peer(1), v6);
+        assert_eq!(told(21, v4), "8.8.8.8:4001");
+    }
+
+    #[test]
+    fn peers_that_are_remembered_are_bounded_and_the_oldest_are_forgotten_first() {
+        let reached = AddressBook::default();
+        let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
+        for n in 0..2 * MAX_PEERS as u64 {
+            reached.note(at(n), peer(n), v6);
+        }
+        assert_eq!(reached.0.lock().peers.len(), MAX_PEERS);
+        let newest = 2 * MAX_PEERS as u64 - 1;
+        assert_eq!(reached.place(at(newest), &peer(newest), Family::V6), Some(v6));
+        assert_eq!(reached.place(at(newest), &peer(0), Family::V6), None);
+    }
+
+    #[test]
+    fn what_is_said_of_peers_is_looked_at_once_and_bounded() {
+        let reached = AddressBook::default();
+        let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
+        reached.note(at(0), peer(0), v6);
+        let last = 2 * MAX_CLAIMS as u64;
+        // Where the first one is, is known.
+        for n in std::iter::once(0).chain((1..=last).rev()) {
+            reached.claim(at(1), peer(n), v6);
+        }
+        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "what was said first");
+        assert_eq!(reached.take_claims(usize::MAX / 2).len(), MAX_CLAIMS - 1);
+        assert!(reached.take_claims(1).is_empty());
+    }
+
+    #[test]
+    fn both_ends_begin_with_the_same_family_and_each_is_the_first_for_half_of_the_peers() {
+        let id = |n: u8| kad_core::Keypair::from_secret(&[n; 32]).node_id();
+        let first: Vec<Family> = (2..130).map(|n| first_for(id(1), id(n))).collect();
+        assert!((2..130).all(|n| first_for(id(n), id(1)) == first[usize::from(n) - 2]));
+        let v6 = first.iter().filter(|family| **family == Family::V6).count();
+        assert!((32..=96).contains(&v6), "{v6} of 128");
+    }
+
+    #[test]
+    fn this_machine_reaches_itself() {
+        assert!(has_route(Ipv4Addr::LOCALHOST.into()));
+        assert!(!is_unroutable(Ipv4Addr::LOCALHOST.into()));
+    }
+}

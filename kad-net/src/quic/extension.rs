@@ -1,0 +1,53 @@
+//! The interface of the DHT transport to what shares its UDP port. It is all that this folder knows of
+//! [`peer`](crate::peer).
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+
+use kad_core::NodeId;
+use quinn::AsyncUdpSocket;
+use quinn::udp::RecvMeta;
+
+/// A connection that a peer opened, after its handshake.
+pub(crate) struct InboundConnection {
+    pub(crate) connection: quinn::Connection,
+    /// The authenticated peer.
+    pub(crate) peer: NodeId,
+    /// The remote address of the handshake.
+    pub(crate) from: SocketAddr,
+    /// The result of [`Extension::handshake_started`].
+    pub(crate) is_unsolicited: bool,
+}
+
+/// Hooks of the DHT transport. It calls them on its own tasks, so they must return at once.
+pub(crate) trait Extension: Send + Sync + 'static {
+    /// The transport has opened a socket. `udp` and `quic` are the same one, and only the transport keeps it open.
+    fn socket_opened(&self, _udp: &Arc<UdpSocket>, _quic: &Arc<dyn AsyncUdpSocket>) {}
+
+    /// Removes the datagrams that are not for the transport from a received batch. Returns the bytes that remain.
+    fn received(&self, _batch: &mut [u8], meta: &RecvMeta) -> usize {
+        meta.len
+    }
+
+    /// A packet leaves for this host, whose address may be forged.
+    fn transmitting(&self, _to: IpAddr) {}
+
+    /// This node dials the host, or a peer has proven its address there.
+    fn contacting(&self, _host: IpAddr) {}
+
+    /// A handshake has arrived and is not answered yet. Returns whether this node had sent nothing to that host before.
+    fn handshake_started(&self, _from: SocketAddr) -> bool {
+        false
+    }
+
+    /// Returns the connection if it is for DHT requests.
+    fn connected(&self, inbound: InboundConnection) -> Option<quinn::Connection> {
+        Some(inbound.connection)
+    }
+
+    /// The pool has a new connection that this node dialled.
+    fn dialled(&self, _host: IpAddr) {}
+
+    /// A connection of the pool is closed.
+    fn disconnected(&self) {}
+}

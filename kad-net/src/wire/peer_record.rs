@@ -1,0 +1,204 @@
+//! The peer record: the candidate addresses of a node, its NAT class and its relays.
+//!
+//! ```text
+//!   "kad-card"  version:1  flags:1  class:1  candidates…  relays…  extensions…
+//! ```
+//!
+//! These bytes are the value of a mutable record under the node's own id, whose signature prevents other nodes from
+//! changing them. A peer record may be old or wrong, so only a handshake proves that the node is there.
+
+use std::net::SocketAddr;
+
+use kad_core::{Contact, MAX_PEER_RECORD_BYTES, Record};
+
+use super::body::{BodyReader, BodyWriter};
+use super::{
+    DecodeError, EncodeAddress, EncodeError, SMALLEST_CONTACT, SMALLEST_SOCKET, Scope, VERSION, read_contact,
+    read_socket, write_contact, write_socket,
+};
+use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
+use crate::nat::observation::NatClass;
+use crate::nat::reservations::MAX_RESERVED;
+
+/// Marks a peer record. An application may have stored another value under the key of the node.
+const MARKER: &[u8; 8] = b"kad-card";
+
+/// The node is in server mode and may enter routing tables.
+const FLAG_SERVES: u8 = 1;
+
+/// The peer record of a node.
+///
+/// The default has no addresses and means that the node cannot be reached.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerRecord<A> {
+    /// Candidate addresses, best first; at most [`MAX_CANDIDATES`]. The kind [`Relayed`](CandidateKind::Relayed) does
+    /// not occur, as `relays` lists the relays.
+    pub candidates: Vec<Candidate>,
+    /// Mapping behaviour of its NAT.
+    pub class: NatClass,
+    /// Relays at which it has reservations, nearest first; at most [`MAX_RESERVED`].
+    pub relays: Vec<Contact<A>>,
+    /// Whether it is in server mode.
+    pub serves: bool,
+}
+
+impl<A> Default for PeerRecord<A> {
+    fn default() -> Self {
+        Self {
+            candidates: Vec::new(),
+            class: NatClass::Unknown,
+            relays: Vec::new(),
+            serves: false,
+        }
+    }
+}
+
+impl<A> PeerRecord<A> {
+    /// Whether the record has no addresses. A node publishes such a record before it stops.
+    #[must_use]
+    pub const fn is_nowhere(&self) -> bool {
+        self.candidates.is_empty() && self.relays.is_empty()
+    }
+}
+
+impl<A: EncodeAddress> PeerRecord<A> {
+    /// Encodes the value of the record. Candidates and relays beyond the limits are dropped.
+    ///
+    /// # Errors
+    /// [`EncodeError::TooManySockets`] if the address of a relay has more sockets than the protocol allows.
+    pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
+        let mut part = BodyWriter::part();
+        part.value(MARKER)?;
+        part.value(&VERSION)?;
+        part.value(&(u8::from(self.serves) * FLAG_SERVES))?;
+        write_candidates(&mut part, self.class, &self.candidates)?;
+        let relays = &self.relays[..self.relays.len().min(MAX_RESERVED)];
+        part.count(relays.len())?;
+        relays
+            .iter()
+            .try_for_each(|relay| write_contact(&mut part, relay))?;
+        Ok(part.finish()?.into())
+    }
+
+    /// Decodes the value of a record. Addresses outside of the scope and candidates of unknown kinds are dropped.
+    /// Private addresses of the kind [`Lan`](CandidateKind::Lan) stay; [`Meeting`](crate::nat::candidates::Meeting)
+    /// decides about them.
+    ///
+    /// # Errors
+    /// If the bytes are not a peer record: [`DecodeError::NoPeerRecord`] without the marker, or else the reason.
+    pub fn decode(value: &[u8], scope: Scope) -> Result<Self, DecodeError> {
+        if value.len() > MAX_PEER_RECORD_BYTES {
+            return Err(DecodeError::TooLarge);
+        }
+        let rest = value.strip_prefix(MARKER).ok_or(DecodeError::NoPeerRecord)?;
+        let mut body = BodyReader::new(rest);
+        match body.value()? {
+            VERSION => (),
+            unknown => return Err(DecodeError::UnknownVersion(unknown)),
+        }
+        let flags: u8 = body.value()?;
+        let (class, candidates) = read_candidates(&mut body, scope)?;
+        let mut relays = Vec::new();
+        for _ in 0..body.count("relays", MAX_RESERVED, SMALLEST_CONTACT)? {
+            relays.extend(read_contact(&mut body, scope)?);
+        }
+        body.finish()?;
+        Ok(Self {
+            candidates,
+            class,
+            relays,
+            serves: flags & FLAG_SERVES != 0,
+        })
+    }
+
+    /// Decodes the peer record of a node from the mutable record under its id. `None` if the owner deleted it or
+    /// stored something else.
+    #[must_use]
+    pub fn of(record: &Record, scope: Scope) -> Option<Self> {
+        Self::decode(&record.value(), scope).ok()
+    }
+}
+
+/// Writes a NAT class and at most [`MAX_CANDIDATES`] candidates, without relayed ones.
+pub(super) fn write_candidates(
+    body: &mut BodyWriter,
+    class: NatClass,
+    candidates: &[Candidate],
+) -> Result<(), EncodeError> {
+    body.value(&class_to_number(class))?;
+    let direct = candidates
+        .iter()
+        .filter_map(|candidate| Some((kind_to_number(candidate.kind)?, candidate.address)));
+    let direct: Vec<(u8, SocketAddr)> = direct.take(MAX_CANDIDATES).collect();
+    body.count(direct.len())?;
+    for (kind, address) in direct {
+        body.value(&kind)?;
+        write_socket(body, address)?;
+    }
+    Ok(())
+}
+
+/// Reads what [`write_candidates`] wrote, and drops the same candidates as [`PeerRecord::decode`].
+pub(super) fn read_candidates(
+    body: &mut BodyReader<'_>,
+    scope: Scope,
+) -> Result<(NatClass, Vec<Candidate>), DecodeError> {
+    let class = class_from_number(body.value()?);
+    let mut candidates = Vec::new();
+    for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + SMALLEST_SOCKET)? {
+        let kind = kind_from_number(body.value()?);
+        let address = read_socket(body)?;
+        candidates.extend(
+            kind.map(|kind| Candidate { address, kind })
+                .filter(|candidate| is_possible(candidate, scope)),
+        );
+    }
+    Ok((class, candidates))
+}
+
+fn is_possible(candidate: &Candidate, scope: Scope) -> bool {
+    match candidate.kind {
+        CandidateKind::Lan => Scope::Any.admits(candidate.address),
+        _ => scope.admits(candidate.address),
+    }
+}
+
+const fn class_to_number(class: NatClass) -> u8 {
+    match class {
+        NatClass::Unknown => 0,
+        NatClass::EndpointIndependent => 1,
+        NatClass::EndpointDependent => 2,
+    }
+}
+
+/// An unknown number counts as an unknown class.
+const fn class_from_number(number: u8) -> NatClass {
+    match number {
+        1 => NatClass::EndpointIndependent,
+        2 => NatClass::EndpointDependent,
+        _ => NatClass::Unknown,
+    }
+}
+
+const fn kind_to_number(kind: CandidateKind) -> Option<u8> {
+    match kind {
+        CandidateKind::Lan => Some(0),
+        CandidateKind::Verified => Some(1),
+        CandidateKind::Mapped => Some(2),
+        CandidateKind::Observed => Some(3),
+        CandidateKind::Relayed => None,
+    }
+}
+
+const fn kind_from_number(number: u8) -> Option<CandidateKind> {
+    match number {
+        0 => Some(CandidateKind::Lan),
+        1 => Some(CandidateKind::Verified),
+        2 => Some(CandidateKind::Mapped),
+        3 => Some(CandidateKind::Observed),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,116 @@
+//! How long a node takes to answer a PING while it reads from a slow database: 40 gets at once, whose reads take 5 ms
+//! each. Reads run on threads of their own, so only the processor time of the gets should delay PINGs.
+//!
+//! ```text
+//! cargo bench -p kad-node --bench slow_store
+//! ```
+#![expect(clippy::print_stdout, reason = "a report is what this is for")]
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future;
+use kad_core::Key;
+use kad_node::{Node, PutOptions, RoleChoice, WireAddress as _};
+use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
+
+const GETS: usize = 40;
+const PINGS: usize = 200;
+const READ: Duration = Duration::from_millis(5);
+
+/// Records in memory, with reads that block for [`READ`].
+#[derive(Default)]
+struct Slow(MemoryBackend);
+
+impl Backend for Slow {
+    fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
+        std::thread::sleep(READ);
+        self.0.get(table, keys)
+    }
+
+    fn range(
+        &self,
+        table: Table,
+        range: Range<&[u8]>,
+        order: Order,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        std::thread::sleep(READ);
+        self.0.range(table, range, order, limit)
+    }
+
+    fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
+        self.0.commit(changes)
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let builder = || Node::builder().network("bench").listen(listen);
+    let server = builder().store(Slow::default()).spawn().await?;
+    let address = server.local().address.sockets()[0];
+    let client = || builder().role(RoleChoice::Client).bootstrap(address).spawn();
+    let (reader, pinger) = (client().await?, client().await?);
+    reader.joined().await?;
+    pinger.joined().await?;
+    let mut keys = Vec::new();
+    for number in 0..GETS {
+        keys.push(reader.put(number.to_be_bytes(), PutOptions::default()).await?.key);
+    }
+
+    println!("{PINGS} PINGs, ms     median     p90     p99    most");
+    report("idle", pings(&server, &pinger).await?);
+    let (mut read, began) = (0, Instant::now());
+    let reading = async {
+        loop {
+            read += get_all(&reader, &keys).await;
+        }
+    };
+    let times = tokio::select! {
+        times = pings(&server, &pinger) => times?,
+        () = reading => unreachable!("it has no end"),
+    };
+    report("40 gets at once", times);
+    println!(
+        "{:.0} gets a second",
+        f64::from(read) / began.elapsed().as_secs_f64()
+    );
+    for node in [reader, pinger, server] {
+        node.shutdown().await?;
+    }
+    Ok(())
+}
+
+/// Reads all values at once, and returns how many were found.
+async fn get_all(reader: &Node, keys: &[Key]) -> u32 {
+    let found = future::join_all(keys.iter().map(|&key| reader.get(key))).await;
+    found
+        .iter()
+        .map(|found| u32::from(matches!(found, Ok(Some(_)))))
+        .sum()
+}
+
+/// The times of PINGs that follow each other, in ascending order.
+async fn pings(server: &Node, pinger: &Node) -> Result<Vec<Duration>, kad_node::NodeError> {
+    let mut times = Vec::with_capacity(PINGS);
+    for _ in 0..PINGS {
+        times.push(pinger.ping(server.local().clone()).await?.took);
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    times.sort_unstable();
+    Ok(times)
+}
+
+fn report(what: &str, times: Vec<Duration>) {
+    let ms = |share: usize| times[(times.len() - 1) * share / 100].as_secs_f64() * 1000.0;
+    println!(
+        "{what:<16}  {:>6.2}  {:>6.2}  {:>6.2}  {:>6.2}",
+        ms(50),
+        ms(90),
+        ms(99),
+        ms(100)
+    );
+}

@@ -1,0 +1,82 @@
+//! `pin add`, `pin ls` and `pin rm`: files of which this node stores a full copy.
+
+pub(crate) mod list;
+
+use std::collections::BTreeSet;
+
+use clap::{Args, Subcommand};
+use kad_core::Key;
+use kad_node::files::pinned::{MAX_PINNED, PinError};
+
+use super::arguments::NetworkArgs;
+use super::control::{self, NodeArgs, Request};
+use super::lists::KeysArgs;
+use super::parse::{now, parse_key};
+use super::reply::{Answer, Failure};
+use super::run;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Pin files: store a full copy, and renew its records and replicas while the node runs
+    Add(Box<AddArgs>),
+    /// List pinned files and records, and how many replicas exist
+    #[command(alias = "list")]
+    Ls(list::ListArgs),
+    /// Unpin a file or record
+    #[command(alias = "remove")]
+    Rm(RemoveArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kad-node pin add KEY --data /var/lib/kad-node\n  \
+                  kad-node pin add --list keys --data /var/lib/kad-node --bootstrap 192.0.2.7:4000\n\n\
+                  If a node runs with this data directory, it pins the files, and the command ends. Otherwise the command \
+                  starts a node, as 'kad-node run' does, and takes the same options. Encrypted files are pinned without \
+                  their secret.")]
+pub(crate) struct AddArgs {
+    #[command(flatten)]
+    keys: KeysArgs,
+    #[command(flatten)]
+    run: run::Args,
+}
+
+pub(crate) async fn add(args: AddArgs) -> Result<Answer, Failure> {
+    let keys: BTreeSet<Key> = args.keys.read().await?.into_iter().collect();
+    if keys.len() > MAX_PINNED {
+        return Err(Failure::usage(PinError::Full.to_string()));
+    }
+    let (data, file) = (args.run.data.clone(), args.run.join.network.config()?);
+    if let Ok(data) = (NodeArgs { data }).directory(file.data.as_ref()) {
+        let request = Request::Pin(keys.iter().map(ToString::to_string).collect());
+        if let Some(answer) = control::ask(&data, &request).await {
+            return answer;
+        }
+    }
+    run::execute(args.run, keys.into_iter().collect()).await
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  kad-node pin rm KEY\n  kad-node pin rm KEY --data /var/lib/kad-node\n\n\
+                  Replicas on other nodes stay until they expire."
+)]
+pub(crate) struct RemoveArgs {
+    /// Key to unpin
+    #[arg(value_name = "KEY", value_parser = parse_key)]
+    key: Key,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    network: NetworkArgs,
+}
+
+pub(crate) async fn remove(args: RemoveArgs) -> Result<Answer, Failure> {
+    let key = args.key;
+    let file = args.network.config()?;
+    let data = args.node.directory(file.data.as_ref())?;
+    if let Some(answer) = control::ask(&data, &Request::Unpin(key.to_string())).await {
+        return answer;
+    }
+    let mut holdings = list::open(&data, &args.network, &file)?;
+    list::unpinned(key, holdings.forget(key, now())?)
+}

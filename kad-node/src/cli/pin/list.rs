@@ -1,0 +1,386 @@
+//! `pin ls`: what a data directory pins, and how many replicas the network has.
+
+use std::fmt;
+use std::path::Path;
+
+use clap::Args;
+use futures::stream::{self, StreamExt as _};
+use kad_core::{Holder, Key, Kind, ReplicaClass, UnixTime};
+use kad_node::files::holdings::{Forgotten, Holding, HoldingKind, Holdings, HoldingsError, Listing};
+use kad_node::{Node, NodeError};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::cli::arguments::{JoinArgs, NetworkArgs};
+use crate::cli::client::join_and;
+use crate::cli::config::ConfigFile;
+use crate::cli::control::{self, NodeArgs, Request};
+use crate::cli::parse::{date, now, until};
+use crate::cli::progress::Progress;
+use crate::cli::reply::{self, Answer, Failure};
+
+/// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
+const MAX_CENSUSES: usize = 16;
+
+/// Opens the directory of a node that is not running.
+pub(crate) fn open(data: &Path, network: &NetworkArgs, file: &ConfigFile) -> Result<Holdings, HoldingsError> {
+    Holdings::open(data, &network.name(file), &file.parameters)
+}
+
+impl From<HoldingsError> for Failure {
+    fn from(error: HoldingsError) -> Self {
+        let is_elsewhere = matches!(
+            error,
+            HoldingsError::NoRecords { .. } | HoldingsError::Directory(_)
+        );
+        let failure = Self::usage(error.to_string());
+        match is_elsewhere {
+            true => failure.and("give the directory of a node with --data"),
+            false => failure,
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  kad-node pin ls --data /var/lib/kad-node\n  \
+                  kad-node pin ls --data /var/lib/kad-node --bootstrap 192.0.2.7:4000\n\n\
+                  The list includes the values and signed records that this node publishes. With a bootstrap node, the \
+                  command counts the replicas on other nodes, of up to 33 records of each file.")]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    join: JoinArgs,
+}
+
+pub(crate) async fn list(args: ListArgs) -> Result<Answer, Failure> {
+    let ListArgs { node, join } = args;
+    let file = join.network.config()?;
+    let data = node.directory(file.data.as_ref())?;
+    let k = usize::from(file.parameters.k);
+    // A running node has locked its store.
+    let mut pinned = match control::ask(&data, &Request::Pinned).await {
+        Some(answer) => control::read(answer?)?,
+        None => Pinned::new(&open(&data, &join.network, &file)?.list(now())?, k),
+    };
+    if !join.bootstrap(&file)?.is_empty() {
+        let counted = join_and(&join, async |node| {
+            pinned.count_replicas(node).await?;
+            Ok(Answer::new(json!({}), String::new()))
+        });
+        if let Err(failure) = counted.await {
+            let why = failure.sentence();
+            reply::aside(&format!("warning: replicas are not counted: {why}"));
+        }
+    }
+    let text = pinned.to_string();
+    pinned.pinned.iter_mut().for_each(|row| row.sample.clear());
+    Ok(Answer::new(json!(pinned), text))
+}
+
+/// The answer to `pin rm`.
+pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> Result<Answer, Failure> {
+    let Some(Forgotten { records, shared, .. }) = removed else {
+        return Err(Failure::negative(format!(
+            "{key} is not pinned here; 'kad-node pin ls' lists what is"
+        )));
+    };
+    let fields = json!({ "key": key.to_string(), "records": records, "shared": shared });
+    let text = match shared {
+        0 => format!("unpinned; {records} records were removed"),
+        _ => format!(
+            "unpinned; {records} records were removed, and {shared} stay, since they belong to other pinned files"
+        ),
+    };
+    Ok(Answer::new(fields, text))
+}
+
+/// The pinned files and records of a node, as `--json` prints them.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Pinned {
+    pinned: Vec<Row>,
+    /// Number of further ones.
+    more: u64,
+    /// Number of damaged records.
+    damaged: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Row {
+    key: String,
+    #[serde(flatten)]
+    what: What,
+    bytes: u64,
+    records: u64,
+    /// Records that are not on this disk.
+    missing: u64,
+    expires: Option<String>,
+    expires_unix: Option<u64>,
+    /// Number of replicas that each record should have.
+    replicas: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copies: Option<Copies>,
+    /// Keys of records whose replicas are counted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sample: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "what", rename_all = "lowercase")]
+enum What {
+    File {
+        encrypted: bool,
+        code: Option<String>,
+    },
+    /// A file that is not downloaded yet.
+    Wanted,
+    Value,
+    Mutable {
+        seq: u64,
+        deleted: bool,
+    },
+    Provider {
+        provider: String,
+        withdrawn: bool,
+    },
+}
+
+/// Replicas on other nodes of the records that were counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Copies {
+    /// The number that the network can have.
+    wanted: usize,
+    min: usize,
+    median: usize,
+    max: usize,
+    records_counted: usize,
+}
+
+impl Pinned {
+    /// `k`: the number of replicas of a record in this network.
+    pub(crate) fn new(listing: &Listing, k: usize) -> Self {
+        Self {
+            pinned: listing
+                .holdings
+                .iter()
+                .map(|holding| Row::new(holding, k))
+                .collect(),
+            more: listing.more,
+            damaged: listing.damaged,
+        }
+    }
+
+    async fn count_replicas(&mut self, node: &Node) -> Result<(), Failure> {
+        let mut records = Vec::new();
+        for (index, row) in self.pinned.iter().enumerate() {
+            if let Some((kind, seq)) = row.what.counted() {
+                let keys = row.sample.iter().filter_map(|key| key.parse::<Key>().ok());
+                records.extend(keys.map(|key| (index, key, kind, seq)));
+            }
+        }
+        let Some((_, first, ..)) = records.first() else {
+            return Ok(());
+        };
+        // A small network has fewer nodes than a record should have replicas.
+        let nodes = node.closest(*first).await?.contacts.len();
+        let (mut counts, total) = (vec![Vec::new(); self.pinned.len()], records.len());
+        let progress = Progress::items("counting replicas", total);
+        let counting = stream::iter(records)
+            .map(|(index, key, kind, seq)| async move { (index, seq, node.census(key, kind).await) })
+            .buffer_unordered(MAX_CENSUSES);
+        let mut counting = std::pin::pin!(counting.enumerate());
+        while let Some((done, (index, seq, census))) = counting.next().await {
+            counts[index].push(match census {
+                Ok(holders) => replicas(&holders, seq),
+                // No node has answered.
+                Err(NodeError::Query(_)) => 0,
+                Err(error) => return Err(error.into()),
+            });
+            progress.count(done + 1, total);
+        }
+        for (row, counts) in self.pinned.iter_mut().zip(counts) {
+            row.copies = Copies::new(counts, row.replicas.min(nodes));
+        }
+        Ok(())
+    }
+}
+
+/// Number of other nodes that have this version or a newer one.
+fn replicas<A>(holders: &[Holder<A>], seq: u64) -> usize {
+    let others = holders.iter().filter(|holder| holder.contact.is_some());
+    others.filter(|holder| holder.seq >= seq).count()
+}
+
+impl Copies {
+    fn new(mut counts: Vec<usize>, wanted: usize) -> Option<Self> {
+        counts.sort_unstable();
+        let at = |index: usize| counts.get(index).map(|count| wanted.min(*count));
+        Some(Self {
+            wanted,
+            min: at(0)?,
+            median: at(counts.len() / 2)?,
+            max: at(counts.len() - 1)?,
+            records_counted: counts.len(),
+        })
+    }
+}
+
+impl Row {
+    fn new(holding: &Holding, k: usize) -> Self {
+        let mut class = ReplicaClass::All;
+        let what = match holding.kind {
+            HoldingKind::File {
+                is_encrypted,
+                code,
+                replicas,
+            } => {
+                class = replicas;
+                let code = code.map(|code| code.to_string());
+                What::File {
+                    encrypted: is_encrypted,
+                    code,
+                }
+            }
+            HoldingKind::Wanted => What::Wanted,
+            HoldingKind::Mutable { seq, is_deleted } => What::Mutable {
+                seq,
+                deleted: is_deleted,
+            },
+            HoldingKind::Provider {
+                provider,
+                is_withdrawn,
+            } => What::Provider {
+                provider: provider.to_string(),
+                withdrawn: is_withdrawn,
+            },
+            _ => What::Value,
+        };
+        Self {
+            key: holding.key.to_string(),
+            what,
+            bytes: holding.bytes,
+            records: holding.records,
+            missing: holding.missing,
+            expires: holding.until.map(date),
+            expires_unix: holding.until.map(UnixTime::as_secs),
+            replicas: class.of(k),
+            copies: None,
+            sample: holding.sample.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl What {
+    /// Kind and oldest version of the records that count as replicas. `None` for announcements: a holder reports that
+    /// it has providers of a key, but not which.
+    const fn counted(&self) -> Option<(Kind, u64)> {
+        match self {
+            Self::File { .. } | Self::Wanted | Self::Value => Some((Kind::Immutable, 0)),
+            Self::Mutable { seq, .. } => Some((Kind::Mutable, *seq)),
+            Self::Provider { .. } => None,
+        }
+    }
+}
+
+impl fmt::Display for Pinned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut table = reply::table(&[
+            "key",
+            "what",
+            "bytes",
+            "records",
+            "expires",
+            "replicas (min / median / max)",
+        ]);
+        for row in &self.pinned {
+            let records = match row.missing {
+                0 => row.records.to_string(),
+                missing => format!("{} of {}", row.records.saturating_sub(missing), row.records),
+            };
+            let expires = match row.expires_unix {
+                Some(time) => until(UnixTime::from_secs(time)),
+                None if row.missing == row.records => "not downloaded yet".to_owned(),
+                None => "never".to_owned(),
+            };
+            let copies = row
+                .copies
+                .map_or_else(|| "not counted".to_owned(), |copies| copies.to_string());
+            let (key, what, bytes) = (row.key.clone(), row.what.to_string(), row.bytes.to_string());
+            table.add_row([key, what, bytes, records, expires, copies]);
+        }
+        match self.pinned.is_empty() {
+            true => f.write_str("nothing is pinned")?,
+            false => f.write_str(&table.trim_fmt())?,
+        }
+        if self.more > 0 {
+            write!(f, "\nand {} more", self.more)?;
+        }
+        match self.damaged {
+            0 => Ok(()),
+            damaged => write!(f, "\n{damaged} records are damaged on this disk"),
+        }
+    }
+}
+
+impl fmt::Display for Copies {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            wanted,
+            min,
+            median,
+            max,
+            records_counted,
+        } = self;
+        match records_counted {
+            1 => write!(f, "{min} of {wanted}"),
+            _ => write!(f, "{min} / {median} / {max} of {wanted}"),
+        }
+    }
+}
+
+impl fmt::Display for What {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File { encrypted, code } => {
+                f.write_str(if *encrypted { "file, encrypted" } else { "file" })?;
+                code.as_ref().map_or(Ok(()), |code| write!(f, ", code {code}"))
+            }
+            Self::Wanted => f.write_str("file"),
+            Self::Value => f.write_str("value"),
+            Self::Mutable { seq, deleted: true } => write!(f, "deletion {seq}"),
+            Self::Mutable { seq, .. } => write!(f, "version {seq}"),
+            Self::Provider { withdrawn: true, .. } => f.write_str("withdrawal"),
+            Self::Provider { .. } => f.write_str("announcement"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::{Contact, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn older_versions_and_the_own_copy_are_no_replicas() {
+        let holder = |number: u64, seq: u64| Holder {
+            contact: Some(Contact::new(NodeId::from_limbs([number, 0, 0, 0]), 0_u32)),
+            seq,
+            digest: [0; 32],
+        };
+        let here = Holder {
+            contact: None,
+            ..holder(0, 9)
+        };
+        let holders = [holder(1, 2), holder(2, 3), holder(3, 4), here];
+        assert_eq!([2, 3, 4, 5].map(|seq| replicas(&holders, seq)), [3, 2, 1, 0]);
+    }
+
+    #[test]
+    fn the_replicas_of_many_records_are_shown_as_minimum_median_and_maximum() {
+        assert_eq!(Copies::new(Vec::new(), 20), None);
+        let shown = |counts: &[usize]| Copies::new(counts.to_vec(), 5).unwrap().to_string();
+        assert_eq!(shown(&[3]), "3 of 5");
+        assert_eq!(shown(&[9, 1, 3, 2]), "1 / 3 / 5 of 5");
+    }
+}

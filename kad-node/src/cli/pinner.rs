@@ -1,0 +1,147 @@
+//! The background task of a node that downloads its pinned files, and restores records that it has lost.
+
+mod schedule;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use futures::stream::{self, StreamExt as _};
+use kad_core::Key;
+use kad_node::Node;
+use kad_node::files::holdings::Forgotten;
+use kad_node::files::pinned::{PinError, PinnedFile, PinnedFiles};
+use kad_node::files::{FetchOptions, GetFileError, RepairedFile};
+use serde_json::json;
+use tokio::sync::Notify;
+
+use self::schedule::{Outcome, Schedule};
+use super::parse::now;
+use super::reply::{self, Failure};
+
+/// Files that are checked at a time. With their chunks, they use an eighth of the queries of an application.
+const MAX_FILES: usize = 4;
+
+/// The list of pinned files, which other commands extend through the control socket.
+pub(crate) struct Pins {
+    files: Mutex<PinnedFiles>,
+    added: Notify,
+}
+
+impl Pins {
+    pub(crate) fn new(files: PinnedFiles) -> Self {
+        Self {
+            files: Mutex::new(files),
+            added: Notify::new(),
+        }
+    }
+
+    pub(crate) fn files(&self) -> MutexGuard<'_, PinnedFiles> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Pins files, and returns how many of them are new.
+    pub(crate) fn add(&self, keys: Vec<Key>) -> Result<usize, PinError> {
+        let added = self.files().add(keys, now())?;
+        self.added.notify_one();
+        Ok(added)
+    }
+
+    /// Unpins a file or record of a running node. `None` if it is not pinned.
+    pub(crate) async fn remove(&self, node: &Node, key: Key) -> Result<Option<Forgotten>, Failure> {
+        let was_listed = self.files().remove(key)?;
+        let wanted = self.files().keys();
+        let removed = node.files().unpin(key, wanted).await?;
+        Ok(removed.or_else(|| was_listed.then(Forgotten::default)))
+    }
+}
+
+pub(crate) struct Pinner {
+    pub(crate) node: Node,
+    pub(crate) pins: Arc<Pins>,
+    /// The largest file that is downloaded: the capacity for the node's own records.
+    pub(crate) max_bytes: u64,
+}
+
+impl Pinner {
+    /// Checks the pinned files according to the schedule. Never returns.
+    pub(crate) async fn run(self) {
+        let mut schedule = Schedule::default();
+        loop {
+            // If joining has failed, the download reports it.
+            let _ = self.node.joined().await;
+            let due = schedule.due(self.pins.files().files(), Instant::now());
+            self.check(due, &mut schedule).await;
+            let wait = schedule.wait(Instant::now());
+            tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                () = self.pins.added.notified() => {}
+            }
+        }
+    }
+
+    async fn check(&self, due: Vec<PinnedFile>, schedule: &mut Schedule) {
+        let options = FetchOptions::default().max_bytes(self.max_bytes);
+        let checking = stream::iter(due)
+            .map(|file| async move { (file, self.node.files().pin(file.key, options, |_| ()).await) })
+            .buffer_unordered(MAX_FILES);
+        let mut checking = std::pin::pin!(checking);
+        while let Some((file, checked)) = checking.next().await {
+            if !self.pins.files().keys().contains(&file.key) {
+                // It was unpinned meanwhile, and the check has pinned its records again.
+                if let Err(failure) = self.pins.remove(&self.node, file.key).await {
+                    tracing::error!(key = %file.key, error = failure.sentence(), "an unpinned file could not be removed");
+                }
+                continue;
+            }
+            let outcome = outcome(&checked);
+            let is_new = schedule.note(file.key, outcome, Instant::now());
+            match &checked {
+                Ok(checked) if outcome == Outcome::Complete => {
+                    if !file.is_whole || checked.repair.kept > 0 {
+                        self.report(checked);
+                    }
+                }
+                Ok(checked) => tracing::warn!(
+                    key = %file.key,
+                    failed = checked.repair.failed,
+                    "some records of a pinned file could not be stored; trying again"
+                ),
+                Err(error) if outcome == Outcome::NoSpace => {
+                    if is_new {
+                        tracing::warn!(key = %file.key, %error, "there is no space for a pinned file");
+                    }
+                }
+                Err(error) => {
+                    tracing::warn!(key = %file.key, %error, "a pinned file could not be fetched; trying again");
+                }
+            }
+            if let Err(error) = self.pins.files().note(file.key, outcome == Outcome::Complete) {
+                tracing::error!(%error, "the list of pinned files could not be saved");
+            }
+        }
+    }
+
+    fn report(&self, file: &RepairedFile) {
+        let (key, bytes, records) = (file.key, file.bytes, file.repair.checked);
+        let fields = json!({
+            "pinned": key.to_string(),
+            "bytes": bytes,
+            "records": records,
+            "fetched": file.repair.kept,
+            "restored": file.restored,
+            "stored": file.repair.stored,
+        });
+        reply::item(
+            &fields,
+            format!("pinned   {key} ({records} records, {bytes} bytes)"),
+        );
+    }
+}
+
+fn outcome(checked: &Result<RepairedFile, GetFileError>) -> Outcome {
+    match checked {
+        Ok(file) if file.repair.failed == 0 => Outcome::Complete,
+        Err(GetFileError::NoRoom { .. } | GetFileError::TooLarge { .. }) => Outcome::NoSpace,
+        Ok(_) | Err(_) => Outcome::Failed,
+    }
+}

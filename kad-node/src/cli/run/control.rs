@@ -1,0 +1,124 @@
+//! Answers the commands that reach this node through the socket in its data directory. Only the owner can open it.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use kad_core::Key;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use crate::cli::arguments::Membership;
+use crate::cli::control::{NEW_SOCKET, Request, SOCKET};
+use crate::cli::parse::parse_key;
+use crate::cli::pin::list::{Pinned, unpinned};
+use crate::cli::pinner::Pins;
+use crate::cli::reply::{Answer, Failure};
+use crate::cli::status::Running;
+
+/// Limit on a request in bytes: twice the longest list of keys.
+const MAX_REQUEST: u64 = 512 << 10;
+
+/// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
+const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
+
+/// What commands can ask of a running node.
+pub(super) struct Control {
+    pub(super) running: Running,
+    pub(super) membership: Membership,
+    /// Number of replicas of a record.
+    pub(super) k: usize,
+    /// `None` if the list of pinned files is damaged.
+    pub(super) pins: Option<Arc<Pins>>,
+}
+
+impl Control {
+    /// Answers one command after another. Never returns, unless the socket cannot be opened.
+    pub(super) async fn serve(self, data: PathBuf) {
+        let listener = match listen(&data) {
+            Ok(listener) => listener,
+            Err(error) => {
+                tracing::warn!(%error, "'kad-node status' and other commands cannot reach this node while it runs");
+                return;
+            }
+        };
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    if let Err(error) = self.answer(stream).await {
+                        tracing::debug!(%error, "a command got no answer");
+                    }
+                }
+                // The process has too many open files.
+                Err(error) => {
+                    tracing::warn!(%error, "a command could not connect");
+                    tokio::time::sleep(TRANSFER_WITHIN).await;
+                }
+            }
+        }
+    }
+
+    async fn answer(&self, mut stream: UnixStream) -> io::Result<()> {
+        let mut line = Vec::new();
+        let (reader, mut writer) = stream.split();
+        let mut reader = BufReader::new(reader.take(MAX_REQUEST));
+        timeout(TRANSFER_WITHIN, reader.read_until(b'\n', &mut line)).await??;
+        let answer = match serde_json::from_slice(&line) {
+            Ok(request) => self.respond(request).await,
+            Err(_) => Err(Failure::usage("the running node has another version; restart it")),
+        };
+        let mut answer = serde_json::to_vec(&answer)?;
+        answer.push(b'\n');
+        timeout(TRANSFER_WITHIN, writer.write_all(&answer)).await??;
+        writer.shutdown().await
+    }
+
+    async fn respond(&self, request: Request) -> Result<Answer, Failure> {
+        let node = &self.running.node;
+        let key = |text: &String| parse_key(text).map_err(Failure::usage);
+        let pins = || {
+            let damaged = "the list of pinned files is damaged; the log of the node says what to do";
+            self.pins.as_ref().ok_or_else(|| Failure::usage(damaged))
+        };
+        let data = |fields| Answer::new(fields, String::new());
+        match request {
+            Request::Status => Ok(self.running.status().await?),
+            Request::Peers => Ok(self.running.peers().await?),
+            Request::Join => Ok(data(json!(self.membership.through(node).await?))),
+            Request::Pinned => {
+                let wanted = pins()?.files().keys();
+                let listing = node.files().pinned(wanted).await?;
+                Ok(data(json!(Pinned::new(&listing, self.k))))
+            }
+            Request::Pin(keys) => {
+                let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;
+                let added = pins()?.add(keys)?;
+                let text = format!("newly pinned: {added}, by the running node");
+                Ok(Answer::new(json!({ "running": true, "added": added }), text))
+            }
+            Request::Unpin(text) => {
+                let key = key(&text)?;
+                unpinned(key, pins()?.remove(node, key).await?)
+            }
+        }
+    }
+}
+
+/// Replaces the socket of a killed node; this one has locked the directory. The socket gets its name once only the
+/// owner can open it. Its path is absolute, so that [`running`](crate::cli::control::running) finds it.
+fn listen(data: &Path) -> io::Result<UnixListener> {
+    let data = data.canonicalize()?;
+    let new = data.join(NEW_SOCKET);
+    match std::fs::remove_file(&new) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let listener = UnixListener::bind(&new)?;
+    std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o600))?;
+    std::fs::rename(&new, data.join(SOCKET))?;
+    Ok(listener)
+}

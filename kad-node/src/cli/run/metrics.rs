@@ -1,0 +1,173 @@
+//! `--metrics`: counters of the node for Prometheus, over HTTP.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use kad_node::NodeError;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike as _;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+
+use crate::cli::reply::Failure;
+use crate::cli::status::{Disk, Running, problems};
+
+/// Requests that are answered at a time; further connections wait.
+const MAX_REQUESTS: usize = 8;
+
+/// Limit on the time to read a request and to write its answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// The text format of Prometheus.
+const FORMAT: &str = "text/plain; version=0.0.4";
+
+pub(super) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> {
+    let failed = |error: std::io::Error| {
+        Failure::usage(format!(
+            "{address} cannot be used for metrics: {error}; give another address with --metrics"
+        ))
+    };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    tracing::info!("metrics are served at http://{address}/metrics");
+    Ok(listener)
+}
+
+/// Answers requests until the node stops.
+pub(super) async fn serve(listener: TcpListener, running: Running) {
+    let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            // The process has too many open files.
+            Err(error) => {
+                tracing::warn!(%error, "a request for metrics could not be accepted");
+                tokio::time::sleep(ANSWER_WITHIN).await;
+                continue;
+            }
+        };
+        let running = running.clone();
+        tokio::spawn(async move {
+            let service = service_fn(|request| respond(request, &running));
+            let mut http = hyper::server::conn::http1::Builder::new();
+            let serving = http
+                .keep_alive(false)
+                .serve_connection(TokioIo::new(stream), service);
+            // A client that is slow or sends no HTTP gets no answer.
+            let _ = timeout(ANSWER_WITHIN, serving).await;
+            drop(permit);
+        });
+    }
+}
+
+async fn respond(request: Request<Incoming>, running: &Running) -> Result<Response<String>, Infallible> {
+    let (status, body) = match request.uri().path() {
+        "/metrics" => match text(running).await {
+            Ok(text) => (StatusCode::OK, text),
+            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        },
+        _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".to_owned()),
+    };
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, FORMAT.parse().expect("it is printable"));
+    Ok(response)
+}
+
+/// All metrics. Names that end in `_total` are counters since the start, the others are gauges.
+async fn text(running: &Running) -> Result<String, NodeError> {
+    let node = &running.node;
+    let stats = node.stats().await?;
+    let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
+    let disk = running.data.as_deref().and_then(Disk::of);
+    let is_healthy = problems(node, core.contacts, disk).is_empty();
+    let flag = |is_set: bool| Some(f64::from(is_set));
+    let number = |number: u64| Some(number as f64);
+    let size = core.population.map(|size| size.nodes as f64);
+    let clock = core.clock_offset.map(|offset| offset as f64);
+    let flush_seconds = Some(storage.flush_micros as f64 / 1e6);
+    let refused = core.rejected + transport.requests_refused;
+    #[rustfmt::skip]
+    let metrics = [
+        ("kad_healthy", "Whether the node can do its work; 'kad-node status' says why not", flag(is_healthy)),
+        ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_read_only())),
+        ("kad_contacts", "Contacts in the routing table", Some(core.contacts as f64)),
+        ("kad_network_nodes", "Estimated number of nodes in the network", size),
+        ("kad_clock_offset_seconds", "Clocks of the peers minus that of this machine", clock),
+        ("kad_connections", "Open connections", number(transport.connections)),
+        ("kad_connections_opened_total", "Connections opened by this node", number(transport.dialled)),
+        ("kad_connections_accepted_total", "Connections opened by peers", number(transport.accepted)),
+        ("kad_sent_bytes_total", "Bytes of messages sent", number(transport.bytes_sent)),
+        ("kad_received_bytes_total", "Bytes of messages received", number(transport.bytes_received)),
+        ("kad_queries", "Lookups and other operations in progress", Some(core.queries as f64)),
+        ("kad_requests_sent_total", "Requests to peers", number(core.requests_sent)),
+        ("kad_requests_failed_total", "Requests to peers that failed", number(core.failures)),
+        ("kad_requests_received_total", "Requests of peers", number(core.requests_received)),
+        ("kad_requests_refused_total", "Requests of peers that were refused", number(refused)),
+        ("kad_store_records", "Records in the store", number(storage.records)),
+        ("kad_store_bytes", "Bytes of the records in the store", number(storage.bytes)),
+        ("kad_store_failing", "Whether the store refuses records because of its disk", flag(storage.is_failing)),
+        ("kad_store_failures_total", "Writes that failed or found the queue full", number(storage.failures)),
+        ("kad_store_evicted_total", "Records removed from the full store for nearer ones", number(storage.evicted)),
+        ("kad_store_flushes_total", "Flushes to disk", number(storage.flushes)),
+        ("kad_store_flush_seconds_total", "Time spent in flushes", flush_seconds),
+        ("kad_records_stored_total", "Records that peers stored here", number(core.records_stored)),
+        ("kad_repair_fetched_total", "Missing records fetched from other holders", number(core.records_pulled)),
+        ("kad_repair_sent_total", "Missing records sent to other holders", number(core.records_pushed)),
+        ("kad_repair_bytes_total", "Bytes sent and received for repairs", number(stats.repair_bytes)),
+        ("kad_republish_delay_seconds", "Delay of the most overdue own record", Some(core.late_by.as_secs_f64())),
+        ("kad_disk_free_bytes", "Free space on the disk of the store", disk.and_then(|disk| number(disk.free))),
+        ("kad_disk_size_bytes", "Size of the disk of the store", disk.and_then(|disk| number(disk.size))),
+        ("kad_uptime_seconds", "Time since the start", Some(running.started.elapsed().as_secs_f64())),
+        ("process_cpu_seconds_total", "User and system CPU time", cpu_seconds()),
+        ("process_resident_memory_bytes", "Resident memory", resident_bytes()),
+    ];
+    let mut text = String::new();
+    for (name, help, value) in metrics {
+        if let Some(value) = value {
+            let _ = writeln!(text, "{}{name} {value}", head(name, help));
+        }
+    }
+    text.push_str(&head(
+        "kad_records_refused_total",
+        "Refused records of peers, by reason",
+    ));
+    for (reason, count) in core.refused.by_name() {
+        let _ = writeln!(text, "kad_records_refused_total{{reason=\"{reason}\"}} {count}");
+    }
+    Ok(text)
+}
+
+fn head(name: &str, help: &str) -> String {
+    let kind = if name.ends_with("_total") {
+        "counter"
+    } else {
+        "gauge"
+    };
+    format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n")
+}
+
+fn cpu_seconds() -> Option<f64> {
+    let usage = getrusage(UsageWho::RUSAGE_SELF).ok()?;
+    let micros = usage.user_time().num_microseconds() + usage.system_time().num_microseconds();
+    Some(micros as f64 / 1e6)
+}
+
+/// Resident memory of this process; `None` on other systems than Linux.
+fn resident_bytes() -> Option<f64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kib: f64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024.0)
+}

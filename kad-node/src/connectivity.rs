@@ -1,0 +1,12 @@
+//! How a node reaches its network, and how others reach it.
+
+pub(crate) mod interfaces;
+pub(crate) mod join;
+pub(crate) mod local_network;
+#[cfg(feature = "mdns")]
+mod mdns;
+pub(crate) mod peer_record;
+#[cfg(feature = "port-mapping")]
+mod port_mapping;
+pub(crate) mod role;
+pub(crate) mod saved_contacts;

@@ -1,0 +1,162 @@
+use kad_core::{Command, Keypair, Outcome, QueryId, QueryStats};
+use kad_net::memory::{Conditions, MemoryTransport, Network};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::*;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::DriverHandle;
+
+type Address = <MemoryTransport as Transport>::Address;
+
+/// A joiner whose queries the test answers. Uses virtual time.
+struct Bench {
+    orders: mpsc::Receiver<DriverCommand<Address>>,
+    _asker: DriverHandle<Address>,
+    table_state: watch::Sender<TableState>,
+    moves: watch::Sender<u64>,
+    reachability: watch::Sender<Reachability<Address>>,
+    state: watch::Receiver<JoinState>,
+    _network: Network,
+}
+
+fn bench(remembers_contact: bool, hears: bool) -> Bench {
+    let network = Network::new(1, Conditions::default());
+    let id = |n: u8| Keypair::from_secret(&[n; 32]).node_id();
+    let transport = network.join(id(1), "10.0.0.1:4000".parse().unwrap());
+    let contact = Contact::new(id(2), "10.0.0.2:4000".parse().unwrap());
+    let (order, orders) = mpsc::channel(8);
+    let engine = DriverHandle::new(order);
+    let (table_state, table_states) = watch::channel(TableState::Empty);
+    let reachability = watch::Sender::new(Reachability {
+        role: crate::Role::Client,
+        probe_progress: Default::default(),
+        peer_record: Default::default(),
+    });
+    let (moves, moving) = watch::channel(0);
+    let (sender, state) = watch::channel(JoinState::Joining);
+    let remembered = remembers_contact.then_some(contact);
+    let joiner = Joiner {
+        transport: Arc::new(transport),
+        engine: engine.downgrade(),
+        peers: Vec::new(),
+        hears,
+        moves: Some(moving),
+        reachability: Some(reachability.subscribe()),
+        remembered: Arc::new(std::sync::Mutex::new(remembered.into_iter().collect())),
+        state: sender,
+        proof: None,
+    };
+    tokio::spawn(joiner.run(table_states));
+    Bench {
+        orders,
+        _asker: engine,
+        table_state,
+        moves,
+        reachability,
+        state,
+        _network: network,
+    }
+}
+
+impl Bench {
+    /// Waits for a bootstrap query, and answers it.
+    async fn joins(&mut self) {
+        match self.orders.recv().await.unwrap() {
+            DriverCommand::Query {
+                command: Command::Bootstrap { contacts },
+                answer,
+            } => {
+                self.table_state.send_replace(TableState::Joined);
+                let outcome = Outcome::Bootstrapped {
+                    contacts: contacts.len(),
+                };
+                answer
+                    .send((QueryId(0), Ok(outcome), QueryStats::default()))
+                    .unwrap();
+            }
+            _ => panic!("not a bootstrap query"),
+        }
+    }
+
+    async fn is(&mut self, state: &JoinState) {
+        self.state.wait_for(|now| now == state).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another() {
+    // Packets to the first bootstrap node are lost without an error.
+    let network = Network::new(1, Conditions::default());
+    let join = |n: u8| {
+        let id = Keypair::from_secret(&[n; 32]).node_id();
+        network.join(id, ([10, 0, 0, n], 4000).into())
+    };
+    let (own, silent, other) = (join(1), join(2), join(3));
+    network.part([silent.local().address]);
+    let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
+    let bench = bench(false, false);
+    let joiner = Joiner {
+        transport: Arc::new(own),
+        engine: bench._asker.downgrade(),
+        peers: Vec::new(),
+        hears: false,
+        moves: None,
+        reachability: None,
+        remembered: Arc::default(),
+        state: watch::channel(JoinState::Joining).0,
+        proof: None,
+    };
+    let began = Instant::now();
+    let (contacts, tried) = joiner.dial(&peers, 1, false, &mut Vec::new()).await;
+    let ids: Vec<_> = contacts.iter().map(|contact| contact.id).collect();
+    assert_eq!((ids, tried), (vec![other.local().id], 2));
+    assert!(began.elapsed() < GRACE * 3, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_joins_again_after_a_move_and_after_the_loss_of_all_contacts() {
+    let mut bench = bench(true, false);
+    bench.joins().await;
+    bench.is(&JoinState::Joined).await;
+    bench.moves.send_replace(1);
+    bench.joins().await;
+    bench.is(&JoinState::Joined).await;
+    bench.table_state.send_replace(TableState::Empty);
+    bench.joins().await;
+    // Without another event the node does not join again.
+    let quiet = tokio::time::timeout(Duration::from_secs(3600), bench.orders.recv()).await;
+    assert!(quiet.is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_without_bootstrap_nodes_waits_for_mdns_before_it_is_alone() {
+    let began = Instant::now();
+    bench(false, false).is(&JoinState::Alone).await;
+    assert_eq!(began.elapsed(), Duration::ZERO);
+    bench(false, true).is(&JoinState::Alone).await;
+    assert_eq!(began.elapsed(), NEIGHBOURS_WITHIN);
+    let mut found = bench(false, true);
+    found.table_state.send_replace(TableState::Joined);
+    found.is(&JoinState::Joined).await;
+    assert_eq!(began.elapsed(), NEIGHBOURS_WITHIN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_relay_ends_the_pause_between_attempts() {
+    let mut bench = bench(true, false);
+    for _ in 0..7 {
+        let Some(DriverCommand::Query { answer, .. }) = bench.orders.recv().await else {
+            panic!("no query")
+        };
+        let failed = Err(kad_core::QueryError::Unanswered);
+        answer.send((QueryId(0), failed, QueryStats::default())).unwrap();
+    }
+    let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
+    bench
+        .reachability
+        .send_modify(|now| now.peer_record.relays.push(relay));
+    let began = Instant::now();
+    bench.joins().await;
+    assert_eq!(began.elapsed(), FIRST_PAUSE);
+}

@@ -1,0 +1,199 @@
+//! Discovery of nodes in the local network over mDNS, which can replace a bootstrap node.
+//!
+//! Each node announces its id and its network. A node dials the announced servers, each at most once a minute until it
+//! answers. If the id is right, an empty routing table is bootstrapped from it, and otherwise it becomes one more
+//! contact. [`connect`](crate::Node::connect) also tries the announced addresses.
+//!
+//! Limits: only local addresses are accepted, and the numbers of dials at a time and of remembered nodes are bounded;
+//! see [`neighbours`].
+
+mod dial;
+mod neighbours;
+mod service;
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use kad_core::{Instant, NodeId};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+pub(crate) use self::dial::Host;
+pub(crate) use self::neighbours::{Neighbour, Neighbours};
+pub(crate) use self::service::Announcement;
+use self::service::{Heard, Mdns};
+use crate::connectivity::role::Role;
+use crate::engine::membership::TableState;
+
+/// The port of mDNS (RFC 6762, section 2).
+const PORT: u16 = 5353;
+
+/// The pause before the next attempt after mDNS could not be started.
+const PAUSE: Duration = Duration::from_secs(30);
+
+/// Makes a contact of a neighbour; returns whether it answered with the announced id.
+pub(crate) trait Dial: Clone + Send + Sync + 'static {
+    fn dial(&self, neighbour: Neighbour) -> impl Future<Output = bool> + Send;
+}
+
+/// The known neighbours, shared with connections of applications.
+type Neighbourhood = Arc<Mutex<Neighbours>>;
+
+/// The task that runs mDNS.
+pub(crate) struct Discovery {
+    task: JoinHandle<()>,
+    end: oneshot::Sender<()>,
+    neighbourhood: Neighbourhood,
+}
+
+impl Discovery {
+    /// Announces the node and dials its neighbours until it is closed. A change of role is announced.
+    pub(crate) fn start(
+        announcement: Announcement,
+        role: watch::Receiver<Role>,
+        table_state: watch::Receiver<TableState>,
+        dial: impl Dial,
+    ) -> Self {
+        Self::with(PORT, announcement, role, table_state, dial)
+    }
+
+    fn with(
+        port: u16,
+        announcement: Announcement,
+        role: watch::Receiver<Role>,
+        table_state: watch::Receiver<TableState>,
+        dial: impl Dial,
+    ) -> Self {
+        let neighbours = Neighbours::new(announcement.id, announcement.is_loopback());
+        let neighbourhood = Arc::new(Mutex::new(neighbours));
+        let (end, ended) = oneshot::channel();
+        let task = Task {
+            port,
+            announcement,
+            neighbourhood: neighbourhood.clone(),
+            dial,
+            began: tokio::time::Instant::now(),
+        };
+        Self {
+            task: tokio::spawn(task.run(role, table_state, ended)),
+            end,
+            neighbourhood,
+        }
+    }
+
+    /// Returns the addresses of a neighbour; none if it is unknown.
+    pub(crate) fn addresses(&self) -> impl Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync + 'static {
+        let neighbourhood = self.neighbourhood.clone();
+        move |id| {
+            let neighbours = neighbourhood.lock().unwrap_or_else(PoisonError::into_inner);
+            neighbours.addresses(id)
+        }
+    }
+
+    /// Withdraws the announcement, within half a second.
+    pub(crate) async fn close(self) {
+        // The task may have ended already.
+        let _ = self.end.send(());
+        let _ = self.task.await;
+    }
+}
+
+struct Task<M> {
+    port: u16,
+    announcement: Announcement,
+    neighbourhood: Neighbourhood,
+    dial: M,
+    began: tokio::time::Instant,
+}
+
+impl<M: Dial> Task<M> {
+    async fn run(
+        mut self,
+        mut role: watch::Receiver<Role>,
+        mut table_state: watch::Receiver<TableState>,
+        mut end: oneshot::Receiver<()>,
+    ) {
+        self.announcement.serves = *role.borrow_and_update() == Role::Server;
+        loop {
+            match Mdns::start(&self.announcement, self.port) {
+                Ok(mut mdns) => {
+                    let ended = self
+                        .listen(&mut mdns, &mut role, &mut table_state, &mut end)
+                        .await;
+                    mdns.close().await;
+                    if ended {
+                        return;
+                    }
+                }
+                Err(error) => tracing::debug!(%error, "mDNS is not available"),
+            }
+            tokio::select! {
+                _ = &mut end => return,
+                () = tokio::time::sleep(PAUSE) => {}
+            }
+        }
+    }
+
+    /// Runs until shutdown, which returns true, or until mDNS fails.
+    async fn listen(
+        &mut self,
+        mdns: &mut Mdns,
+        role: &mut watch::Receiver<Role>,
+        table_state: &mut watch::Receiver<TableState>,
+        end: &mut oneshot::Receiver<()>,
+    ) -> bool {
+        let mut dials = FuturesUnordered::new();
+        loop {
+            while let Some(neighbour) = self.neighbours(|neighbours, now| neighbours.dial(now)) {
+                let dial = self.dial.clone();
+                dials.push(async move { (neighbour.id, dial.dial(neighbour).await) });
+            }
+            let due = self.neighbours(|neighbours, now| neighbours.due().map(|due| due.since(now)));
+            tokio::select! {
+                biased;
+                _ = &mut *end => return true,
+                Some((id, has_answered)) = dials.next() => self.ended(id, has_answered),
+                Ok(()) = role.changed() => {
+                    self.announcement.serves = *role.borrow_and_update() == Role::Server;
+                    if let Err(error) = mdns.announce(&self.announcement) {
+                        tracing::debug!(%error, "the announcement could not be changed");
+                    }
+                }
+                Ok(()) = table_state.changed() => {
+                    if *table_state.borrow_and_update() == TableState::Empty {
+                        self.neighbours(|neighbours, now| neighbours.start_over(now));
+                    }
+                }
+                heard = mdns.next() => match heard {
+                    Some(Heard::Found(neighbour)) => {
+                        tracing::debug!(id = %neighbour.id, addresses = ?neighbour.addresses, "a node of the local network was announced");
+                        self.neighbours(|neighbours, now| neighbours.found(now, neighbour));
+                    }
+                    Some(Heard::Gone(id)) => self.neighbours(|neighbours, _| neighbours.gone(id)),
+                    None => return false,
+                },
+                () = tokio::time::sleep(due.unwrap_or(PAUSE)) => {}
+            }
+        }
+    }
+
+    fn ended(&self, id: NodeId, has_answered: bool) {
+        self.neighbours(|neighbours, now| neighbours.dialled_out(now, id, has_answered));
+        match has_answered {
+            true => tracing::info!(%id, "found a node in the local network"),
+            false => tracing::debug!(%id, "a node of the local network does not answer"),
+        }
+    }
+
+    fn neighbours<T>(&self, with: impl FnOnce(&mut Neighbours, Instant) -> T) -> T {
+        let now = Instant::ZERO + self.began.elapsed();
+        // No code panics while it holds the lock.
+        let mut neighbours = (self.neighbourhood.lock()).unwrap_or_else(PoisonError::into_inner);
+        with(&mut neighbours, now)
+    }
+}

@@ -1,0 +1,79 @@
+//! Making a contact of a node in the local network, after its id is verified.
+
+use std::sync::Arc;
+
+use kad_core::{Command, Outcome};
+use kad_net::{Transport, WireAddress as _};
+use tokio::sync::watch;
+
+use super::{Dial, Neighbour};
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::membership::TableState;
+use crate::peer::identify_at;
+
+/// Makes contacts of nodes found by mDNS.
+pub(crate) struct Host<T: Transport> {
+    pub(crate) transport: Arc<T>,
+    pub(crate) engine: WeakDriverHandle<T::Address>,
+    pub(crate) table_state: watch::Receiver<TableState>,
+}
+
+impl<T: Transport> Dial for Arc<Host<T>> {
+    async fn dial(&self, neighbour: Neighbour) -> bool {
+        let Some(address) = T::Address::from_sockets(&neighbour.addresses) else {
+            return false;
+        };
+        let contact = match identify_at(&*self.transport, &address).await {
+            Ok(contact) if contact.id == neighbour.id => contact,
+            _ => return false,
+        };
+        let is_alone = *self.table_state.borrow() == TableState::Empty;
+        match is_alone {
+            true => self.engine.bootstrap(vec![contact]).await.is_ok(),
+            // A node that answers becomes a contact, if the routing table has space.
+            false => {
+                let answer = self.engine.ask(Command::Ping { contact }).await;
+                matches!(answer, Ok(Outcome::Pong { .. }))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::Keypair;
+    use kad_net::memory::{Conditions, Network};
+
+    use super::*;
+    use crate::Node;
+
+    #[tokio::test]
+    async fn only_a_neighbour_with_the_announced_id_that_answers_is_accepted() {
+        let network = Network::new(1, Conditions::default());
+        let address = |n: u8| std::net::SocketAddr::from(([10, 0, 0, n], 4000));
+        let keypair = |n: u8| Keypair::from_secret(&[n; 32]);
+        let join = |n| network.join(keypair(n).node_id(), address(n));
+        let start = |n| Node::builder().spawn_with(keypair(n), join(n));
+        let (own, neighbour) = (start(1).await.unwrap(), start(2).await.unwrap());
+        // The transport answers the handshake, but no node takes requests.
+        let unresponsive = join(3);
+        let (_sender, table_state) = watch::channel(TableState::HasContacts);
+        let host = Arc::new(Host {
+            transport: Arc::new(join(4)),
+            engine: own.for_tasks().0,
+            table_state,
+        });
+        let dial = async |n, id| {
+            host.dial(Neighbour {
+                id,
+                addresses: vec![address(n)],
+                serves: true,
+            })
+            .await
+        };
+        assert!(dial(2, neighbour.id()).await);
+        assert!(!dial(2, keypair(5).node_id()).await, "another id");
+        assert!(!dial(3, keypair(3).node_id()).await, "no answer");
+        drop(unresponsive);
+    }
+}

@@ -1,0 +1,106 @@
+//! Discovery over real multicast, on loopback and on random ports.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use kad_core::{Keypair, NetworkId, NodeId, Parameters};
+use tokio::sync::{mpsc, watch};
+
+use super::{Announcement, Dial, Discovery, Neighbour};
+use crate::connectivity::role::Role;
+use crate::engine::membership::TableState;
+
+/// Timeout, long enough for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+#[derive(Clone)]
+struct Recorder(mpsc::Sender<Neighbour>);
+
+impl Dial for Recorder {
+    async fn dial(&self, neighbour: Neighbour) -> bool {
+        self.0.try_send(neighbour).is_ok()
+    }
+}
+
+struct Heard {
+    id: NodeId,
+    discovery: Discovery,
+    dialled: mpsc::Receiver<Neighbour>,
+    role: watch::Sender<Role>,
+    _company: watch::Sender<TableState>,
+}
+
+fn node(n: u8, network: &str, port: u16, listens: u16) -> Heard {
+    let id = Keypair::from_secret(&[n; 32]).node_id();
+    let listens = vec![SocketAddr::from(([127, 0, 0, 1], listens))];
+    let announcement = Announcement {
+        id,
+        network: NetworkId::new(network, &Parameters::default()),
+        asked: listens.clone(),
+        bound: listens,
+        serves: true,
+        announces: true,
+    };
+    let (dialled, dials) = mpsc::channel(64);
+    let (role, has_role) = watch::channel(Role::Server);
+    let (table_state, table_states) = watch::channel(TableState::Empty);
+    Heard {
+        id,
+        discovery: Discovery::with(port, announcement, has_role, table_states, Recorder(dialled)),
+        dialled: dials,
+        role,
+        _company: table_state,
+    }
+}
+
+/// A free port, so that parallel tests do not find each other's nodes.
+fn free_port() -> u16 {
+    let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+    socket.local_addr().unwrap().port()
+}
+
+async fn dialled(node: &mut Heard) -> Neighbour {
+    let dialled = tokio::time::timeout(PATIENCE, node.dialled.recv()).await;
+    dialled.expect("a neighbour should have been found").unwrap()
+}
+
+#[tokio::test]
+async fn nodes_find_each_other_only_within_their_network() {
+    let port = free_port();
+    let mut stranger = node(1, "another network", port, 5001);
+    let mut one = node(2, "this network", port, 5002);
+    let mut two = node(3, "this network", port, 5003);
+    let found = dialled(&mut one).await;
+    assert_eq!(found.id, two.id);
+    assert_eq!(found.addresses, [SocketAddr::from(([127, 0, 0, 1], 5003))]);
+    assert_eq!(dialled(&mut two).await.id, one.id);
+    let neighbourhood = one.discovery.neighbourhood.clone();
+    assert_eq!(neighbourhood.lock().unwrap().addresses(&two.id).len(), 1);
+    assert!(neighbourhood.lock().unwrap().addresses(&stranger.id).is_empty());
+    // The third node belongs to another network.
+    assert!(stranger.dialled.try_recv().is_err());
+    // A withdrawn announcement is removed.
+    two.discovery.close().await;
+    let gone = async {
+        while !(neighbourhood.lock().unwrap().addresses(&two.id)).is_empty() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, gone)
+        .await
+        .expect("the announcement should have been withdrawn");
+    one.discovery.close().await;
+    stranger.discovery.close().await;
+}
+
+#[tokio::test]
+async fn a_client_that_becomes_a_server_is_dialled() {
+    let port = free_port();
+    let one = node(4, "this network", port, 5004);
+    one.role.send_replace(Role::Client);
+    let mut two = node(5, "this network", port, 5005);
+    let mut one = one;
+    assert_eq!(dialled(&mut one).await.id, two.id);
+    one.role.send_replace(Role::Server);
+    assert_eq!(dialled(&mut two).await.id, one.id);
+}

@@ -1,0 +1,335 @@
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use kad_net::memory::{Conditions, Network};
+use kad_net::nat::candidates::Candidate;
+use kad_net::nat::observation::NatClass;
+use kad_net::nat::reachability::ProbeProgress;
+
+use super::*;
+use crate::builder::Assembly;
+use crate::connectivity::role::{Role, RoleChoice};
+use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
+
+/// Timeout, long enough for a busy machine.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+fn address(n: u8) -> SocketAddr {
+    SocketAddr::from(([10, 0, 0, n], 4000))
+}
+
+fn keypair(n: u8) -> Keypair {
+    Keypair::from_secret(&[n; 32])
+}
+
+/// Starts the nth node of a network, which joins through the first.
+async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
+    started(network, n, builder, None).await
+}
+
+/// Starts a node whose transport detects its reachability.
+async fn started(
+    network: &Network,
+    n: u8,
+    builder: Builder,
+    presence: Option<watch::Receiver<Reachability<SocketAddr>>>,
+) -> Node<SocketAddr> {
+    let transport = network.join(keypair(n).node_id(), address(n));
+    let builder = match n {
+        1 => builder,
+        _ => builder.bootstrap(address(1)),
+    };
+    let node = builder.assemble(Assembly {
+        keypair: keypair(n),
+        transport: Arc::new(transport),
+        files: None,
+        presence,
+        sockets: None,
+    });
+    let node = node.await.unwrap();
+    if n > 1 {
+        node.joined().await.unwrap();
+    }
+    node
+}
+
+async fn network(seed: u64) -> (Network, Vec<Node<SocketAddr>>) {
+    let network = Network::new(seed, Conditions::default());
+    let mut nodes = Vec::new();
+    for n in 1..=4 {
+        nodes.push(node(&network, n, Node::builder()).await);
+    }
+    (network, nodes)
+}
+
+/// The state of a node behind a NAT, with one relay.
+fn relayed(relay: u8) -> Reachability<SocketAddr> {
+    let observed = Candidate {
+        address: address(200),
+        kind: CandidateKind::Observed,
+    };
+    Reachability {
+        role: Role::Client,
+        probe_progress: ProbeProgress::Unclear,
+        peer_record: PeerRecord {
+            candidates: vec![observed],
+            class: NatClass::EndpointDependent,
+            relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
+            serves: false,
+        },
+    }
+}
+
+fn keeper(
+    node: &Node<SocketAddr>,
+    presence: watch::Receiver<Reachability<SocketAddr>>,
+) -> PeerRecordPublisher<SocketAddr> {
+    let (engine, join) = node.for_tasks();
+    PeerRecordPublisher {
+        keypair: node.keypair().clone(),
+        rules: *node.rules(),
+        presence,
+        join,
+        engine,
+        enough: 1,
+        pause: Duration::from_millis(20),
+    }
+}
+
+/// Looks a node up until the result is as expected.
+async fn finds(
+    node: &Node<SocketAddr>,
+    id: kad_core::NodeId,
+    wanted: impl Fn(Option<&NodeAddresses<SocketAddr>>) -> bool,
+) {
+    let looking = async {
+        while !wanted(node.find_node(id).await.unwrap().as_ref()) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, looking)
+        .await
+        .expect("the lookup should have the expected result");
+}
+
+fn peer_record_is<'a>(
+    peer_record: &'a PeerRecord<SocketAddr>,
+) -> impl Fn(Option<&NodeAddresses<SocketAddr>>) -> bool + 'a {
+    move |found| found.is_some_and(|found| found.peer_record.as_ref() == Some(peer_record))
+}
+
+#[tokio::test]
+async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
+    let (network, nodes) = network(1).await;
+    let (_sender, presence) = watch::channel(relayed(2));
+    let client = started(&network, 9, Node::builder().read_only(true), Some(presence)).await;
+    let peer_record = relayed(2).peer_record;
+    for node in &nodes {
+        finds(node, client.id(), peer_record_is(&peer_record)).await;
+        let found = node.find_node(client.id()).await.unwrap().unwrap();
+        assert_eq!(found.contact, None, "a client is in no routing table");
+        let left = found.expires.unwrap().secs_since(unix_now());
+        assert!(left <= LIFETIME.as_secs() && left > LIFETIME.as_secs() - 120);
+    }
+    // A shutdown withdraws the record.
+    client.shutdown().await.unwrap();
+    let stopped = |found: Option<&NodeAddresses<SocketAddr>>| {
+        found.is_some_and(|found| found.peer_record.as_ref().is_some_and(PeerRecord::is_nowhere))
+    };
+    for node in &nodes {
+        finds(node, keypair(9).node_id(), stopped).await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_without_a_peer_record_is_not_found() {
+    let (network, nodes) = network(2).await;
+    let (_sender, presence) = watch::channel(relayed(2));
+    let without_record = Node::builder().role(RoleChoice::Client).peer_record(false);
+    let client = started(&network, 9, without_record, Some(presence)).await;
+    // When the record of a node that was started later is found, the first one has had enough time.
+    let (_sender, presence) = watch::channel(relayed(3));
+    let other = started(&network, 10, Node::builder().read_only(true), Some(presence)).await;
+    finds(&nodes[0], other.id(), peer_record_is(&relayed(3).peer_record)).await;
+    assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn changed_addresses_are_published() {
+    let (network, nodes) = network(3).await;
+    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let (sender, presence) = watch::channel(relayed(2));
+    let withdrawal = keeper(&client, presence).start();
+    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    for relay in [3, 4, 2, 3] {
+        sender.send_replace(relayed(relay));
+        finds(
+            &nodes[1],
+            client.id(),
+            peer_record_is(&relayed(relay).peer_record),
+        )
+        .await;
+    }
+    // Withdrawal publishes an empty record.
+    withdrawal.withdraw().await;
+    finds(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+}
+
+#[tokio::test]
+async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
+    let unproven = Reachability {
+        role: Role::Server,
+        probe_progress: ProbeProgress::Unclear,
+        peer_record: PeerRecord {
+            candidates: vec![Candidate {
+                address: address(200),
+                kind: CandidateKind::Observed,
+            }],
+            serves: true,
+            ..PeerRecord::default()
+        },
+    };
+    let nothing = Reachability {
+        role: Role::Client,
+        probe_progress: ProbeProgress::Unclear,
+        peer_record: PeerRecord::default(),
+    };
+    let (network, nodes) = network(8).await;
+    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let other = node(&network, 10, Node::builder().read_only(true)).await;
+    let (sender, presence) = watch::channel(relayed(2));
+    let withdrawal = keeper(&client, presence).start();
+    let (other_sender, presence) = watch::channel(relayed(2));
+    let _other = keeper(&other, presence).start();
+    for (silent, relay) in [(unproven, 3), (nothing, 4)] {
+        sender.send_replace(relayed(relay));
+        finds(
+            &nodes[0],
+            client.id(),
+            peer_record_is(&relayed(relay).peer_record),
+        )
+        .await;
+        sender.send_replace(silent);
+        // When another keeper with the same pause has published twice, this one has had enough time.
+        for relay in [3, 4] {
+            other_sender.send_replace(relayed(relay));
+            finds(&nodes[0], other.id(), peer_record_is(&relayed(relay).peer_record)).await;
+        }
+        let found = nodes[1].find_node(client.id()).await.unwrap();
+        assert!(
+            peer_record_is(&relayed(relay).peer_record)(found.as_ref()),
+            "{found:?}"
+        );
+    }
+    withdrawal.withdraw().await;
+    finds(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_clock_was_set_back_is_found() {
+    let (network, nodes) = network(4).await;
+    // A record that this node published when its clock was years ahead.
+    let ahead = MutableOptions {
+        seq: Some(u64::MAX / 2),
+        ..MutableOptions::default()
+    };
+    let value = relayed(4).peer_record.encode().unwrap();
+    nodes[0]
+        .put_mutable(&keypair(9), b"", value, ahead)
+        .await
+        .unwrap();
+    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let (_sender, presence) = watch::channel(relayed(2));
+    let _farewell = keeper(&client, presence).start();
+    finds(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+}
+
+#[tokio::test]
+async fn a_server_without_a_verified_address_publishes_no_record() {
+    let publishes = |kind, serves| {
+        let peer_record = PeerRecord::<SocketAddr> {
+            candidates: vec![Candidate {
+                address: address(1),
+                kind,
+            }],
+            serves,
+            ..PeerRecord::default()
+        };
+        let (role, probe_progress) = (Role::Server, ProbeProgress::Heard);
+        let presence = Reachability {
+            role,
+            probe_progress,
+            peer_record,
+        };
+        to_publish(&presence).is_some()
+    };
+    assert!(!publishes(CandidateKind::Lan, true) && !publishes(CandidateKind::Observed, true));
+    assert!(publishes(CandidateKind::Verified, true) && publishes(CandidateKind::Mapped, true));
+    assert!(publishes(CandidateKind::Lan, false));
+}
+
+#[tokio::test]
+async fn peer_records_of_denied_nodes_are_not_returned() {
+    let (network, nodes) = network(5).await;
+    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let (_sender, presence) = watch::channel(relayed(2));
+    let _farewell = keeper(&client, presence).start();
+    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    let list: DenyList = format!("node {}", client.id()).parse().unwrap();
+    // Responses of others are filtered too.
+    nodes[1].deny(list.clone()).await.unwrap();
+    assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
+    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    for node in [&nodes[0], &nodes[2], &nodes[3]] {
+        node.deny(list.clone()).await.unwrap();
+    }
+    let other = node(&network, 10, Node::builder()).await;
+    assert_eq!(other.find_node(client.id()).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn the_role_follows_reachability_and_others_notice() {
+    let (network, nodes) = network(6).await;
+    let (sender, presence) = watch::channel(relayed(2));
+    let node = started(&network, 9, Node::builder(), Some(presence)).await;
+    let mut role = node.role();
+    assert!(node.is_read_only() && !node.stores());
+    let is_known = async |wanted: bool| {
+        let looking = async {
+            loop {
+                let contacts = nodes[0].contacts().await.unwrap();
+                if contacts.iter().any(|(_, contact)| contact.id == node.id()) == wanted {
+                    return;
+                }
+                // Requests and responses carry the mode of their sender.
+                let _ = nodes[0].ping(*node.local()).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, looking).await.unwrap();
+    };
+    for serves in [true, false, true, false] {
+        sender.send_modify(|presence| presence.role = if serves { Role::Server } else { Role::Client });
+        let wanted = if serves { Role::Server } else { Role::Client };
+        role.wait_for(|role| *role == wanted).await.unwrap();
+        assert_eq!((node.is_read_only(), node.stores()), (!serves, serves));
+        is_known(serves).await;
+    }
+}
+
+#[tokio::test]
+async fn a_configured_role_does_not_follow_reachability() {
+    let (network, _nodes) = network(7).await;
+    let (sender, presence) = watch::channel(relayed(2));
+    let node = started(
+        &network,
+        9,
+        Node::builder().role(RoleChoice::Server),
+        Some(presence),
+    )
+    .await;
+    assert!(!node.is_read_only());
+    sender.send_modify(|presence| presence.role = Role::Client);
+    sender.send_modify(|presence| presence.peer_record.class = NatClass::Unknown);
+    tokio::task::yield_now().await;
+    assert!(!node.is_read_only());
+}

@@ -1,0 +1,149 @@
+//! Server or client mode of this node: chosen by its operator, or by its reachability.
+//!
+//! A server is in the routing tables of others, answers them and stores their records, so they have to reach it. By
+//! default a node is a server while nodes that it has never contacted reach it, and a client otherwise. The transport
+//! detects that (`kad_net::nat::reachability`), and this module passes it to the state machine.
+
+use std::net::SocketAddr;
+
+use kad_net::WireAddress;
+use kad_net::nat::candidates::CandidateKind;
+use kad_net::nat::reachability::ProbeProgress;
+pub use kad_net::nat::reachability::{Role, RoleChoice};
+use kad_net::peer_record::PeerRecord;
+use kad_net::quic::{NetworkReport, QuicAddress};
+use tokio::sync::watch;
+
+use crate::engine::handle::WeakDriverHandle;
+
+/// The reachability of the node, as detected by the transport.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Reachability<A> {
+    pub(crate) role: Role,
+    /// The progress of the detection.
+    pub(crate) probe_progress: ProbeProgress,
+    /// The addresses for the node's peer record.
+    pub(crate) peer_record: PeerRecord<A>,
+}
+
+impl Reachability<QuicAddress> {
+    fn of(network_report: &NetworkReport) -> Self {
+        Self {
+            role: network_report.role,
+            probe_progress: network_report.probe_progress,
+            peer_record: network_report.peer_record(),
+        }
+    }
+
+    /// Follows the QUIC transport, until it is closed.
+    pub(crate) fn follow(mut network_report: watch::Receiver<NetworkReport>) -> watch::Receiver<Self> {
+        let (sender, presence) = watch::channel(Self::of(&network_report.borrow_and_update()));
+        tokio::spawn(async move {
+            while network_report.changed().await.is_ok() {
+                let now = Self::of(&network_report.borrow_and_update());
+                sender.send_if_modified(|before| {
+                    let differs = *before != now;
+                    *before = now;
+                    differs
+                });
+            }
+        });
+        presence
+    }
+}
+
+/// The initial role. With a transport without detection, all nodes are reachable.
+pub(crate) fn first_role<A>(choice: RoleChoice, presence: Option<&watch::Receiver<Reachability<A>>>) -> Role {
+    match (choice, presence) {
+        (RoleChoice::Client, _) => Role::Client,
+        (RoleChoice::Server, _) | (RoleChoice::Auto, None) => Role::Server,
+        (RoleChoice::Auto, Some(presence)) => presence.borrow().role,
+    }
+}
+
+/// Passes changes of role from the transport to the driver.
+pub(crate) struct RoleUpdater<A> {
+    pub(crate) presence: watch::Receiver<Reachability<A>>,
+    pub(crate) engine: WeakDriverHandle<A>,
+    pub(crate) role: watch::Sender<Role>,
+}
+
+impl<A: WireAddress> RoleUpdater<A> {
+    /// Runs until the node stops, or its transport.
+    pub(crate) async fn run(mut self) {
+        loop {
+            let now = self.presence.borrow_and_update().clone();
+            if now.role != *self.role.borrow() {
+                if self.engine.take_role(now.role).await.is_err() {
+                    return;
+                }
+                tracing::info!(role = ?now.role, "{}", why(&now));
+                self.role.send_replace(now.role);
+            }
+            if self.presence.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The reason for the current role, for the log.
+fn why<A>(presence: &Reachability<A>) -> String {
+    let reached = presence.peer_record.candidates.iter();
+    let reached = reached.filter(|candidate| candidate.kind == CandidateKind::Verified);
+    let reached: Vec<SocketAddr> = reached.map(|candidate| candidate.address).collect();
+    match (presence.role, reached.as_slice()) {
+        (Role::Server, []) => "switched to server mode: others can reach it".into(),
+        (Role::Server, reached) => {
+            let reached: Vec<String> = reached.iter().map(ToString::to_string).collect();
+            let reached = reached.join(", ");
+            format!(
+                "switched to server mode: nodes that it had never sent anything to have reached it at {reached}"
+            )
+        }
+        (Role::Client, _) => {
+            "switched to client mode: it is no longer proven that others can reach it".into()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_net::nat::candidates::Candidate;
+
+    use super::*;
+
+    #[test]
+    fn the_operators_choice_overrides_the_transport() {
+        let peer_record = PeerRecord::<SocketAddr>::default();
+        let (sender, presence) = watch::channel(Reachability {
+            role: Role::Client,
+            probe_progress: ProbeProgress::Unclear,
+            peer_record,
+        });
+        let first = |choice| first_role(choice, Some(&presence));
+        assert_eq!(first(RoleChoice::Auto), Role::Client);
+        assert_eq!(first(RoleChoice::Server), Role::Server);
+        sender.send_modify(|presence| presence.role = Role::Server);
+        assert_eq!(first(RoleChoice::Auto), Role::Server);
+        assert_eq!(first(RoleChoice::Client), Role::Client);
+        assert_eq!(first_role::<SocketAddr>(RoleChoice::Auto, None), Role::Server);
+    }
+
+    #[test]
+    fn the_log_gives_the_reason_for_a_role() {
+        let address = "192.0.2.7:4000".parse().unwrap();
+        let kind = CandidateKind::Verified;
+        let mut presence = Reachability {
+            role: Role::Server,
+            probe_progress: ProbeProgress::Heard,
+            peer_record: PeerRecord::<SocketAddr> {
+                candidates: vec![Candidate { address, kind }],
+                ..PeerRecord::default()
+            },
+        };
+        assert!(why(&presence).ends_with("have reached it at 192.0.2.7:4000"));
+        presence.role = Role::Client;
+        assert!(why(&presence).starts_with("switched to client mode"));
+    }
+}

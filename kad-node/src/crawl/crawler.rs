@@ -1,0 +1,387 @@
+//! Chooses the next request of a crawl. It sends nothing itself, and is notified of each result.
+//!
+//! ```text
+//!   initial contacts ──► queue ──► an interview: several requests to a node ──► answer: new contacts for the queue
+//!                          ▲             │ no answer: a second request after all others,
+//!                          │             │   then another address, if one is known
+//!                          └─────────────┘ not sent: after the end of another request
+//! ```
+
+use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
+
+use kad_core::{Contact, NodeId, QueryError};
+
+use super::CrawlProgress;
+use super::table_dump::TableDump;
+use super::tally::{Mentions, Tally, note};
+
+/// Requests without an answer after which an address is given up, as for contacts of the routing table.
+const ATTEMPTS: u8 = 2;
+
+/// Addresses that are tried for one node. Further ones are ignored, so that a malicious node cannot make crawlers dial
+/// many addresses for one id.
+const MAX_ADDRESSES: usize = 3;
+
+/// A node that alone has named this many unresponsive contacts, and four times as many as responsive ones, is
+/// considered malicious: its other contacts are not asked. This is a quarter of the default number of parallel
+/// requests.
+const MAX_SILENT: u32 = 8;
+
+/// A known node. With its id, it takes 64 bytes and an address, as there may be a million of them.
+#[derive(Debug)]
+pub(super) struct Heard<A> {
+    pub(super) address: A,
+    /// Needed only until its state is known.
+    pending: Option<Box<Pending<A>>>,
+    /// Its shortest round-trip time in microseconds; `u32::MAX` without an answer.
+    fastest: u32,
+    /// Number of its known addresses, at most [`MAX_ADDRESSES`].
+    addresses: u8,
+    pub(super) state: State,
+}
+
+/// Data about a node whose state is not known yet.
+#[derive(Debug)]
+struct Pending<A> {
+    /// Further addresses, which have not been tried.
+    others: Vec<A>,
+    mentions: Mentions,
+    namer: Namer,
+}
+
+/// Which nodes named a contact.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Namer {
+    /// The crawling node, or several nodes.
+    Trusted,
+    One(NodeId),
+    /// A malicious node. The contact is not asked until another node names it.
+    Liar(NodeId),
+}
+
+/// Counters of the contacts that only one node has named.
+#[derive(Debug, Clone, Copy, Default)]
+struct Account {
+    answered: u32,
+    silent: u32,
+}
+
+impl<A> Heard<A> {
+    /// Its shortest round-trip time.
+    pub(super) fn fastest(&self) -> Option<Duration> {
+        (self.fastest != u32::MAX).then(|| Duration::from_micros(self.fastest.into()))
+    }
+
+    fn pending(&mut self) -> &mut Pending<A> {
+        let none = || {
+            Box::new(Pending {
+                others: Vec::new(),
+                mentions: Mentions::new(),
+                namer: Namer::Trusted,
+            })
+        };
+        self.pending.get_or_insert_with(none)
+    }
+}
+
+/// The state of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    /// Not asked yet, or not answered.
+    Unknown,
+    /// It has answered.
+    Answered,
+    /// It has refused, or sent an invalid answer.
+    Refused,
+    /// It did not answer at any known address.
+    Dead,
+}
+
+/// A request to send, which is passed back with its result.
+#[derive(Debug)]
+#[must_use]
+pub(crate) struct Question<A>(pub(crate) TableDump<A>);
+
+/// A running crawl. All queues contain known nodes, so [`max_nodes`](Self::new) limits them.
+#[derive(Debug)]
+pub(crate) struct Crawler<A> {
+    own: NodeId,
+    max_nodes: usize,
+    pub(super) nodes: HashMap<NodeId, Heard<A>>,
+    /// Nodes that were not asked yet.
+    queue: VecDeque<Contact<A>>,
+    /// Interviews to continue, at most one for each parallel request.
+    open: VecDeque<TableDump<A>>,
+    /// Interviews to repeat a request in, after all others.
+    again: VecDeque<TableDump<A>>,
+    /// Interviews whose request could not be sent.
+    postponed: VecDeque<TableDump<A>>,
+    /// By the node that was the first to name the contacts.
+    accounts: HashMap<NodeId, Account>,
+    in_flight: usize,
+    pub(super) requests: u64,
+    pub(super) unanswered: u64,
+    pub(super) left_out: u64,
+    /// Nodes whose state is known.
+    settled: usize,
+    pub(super) tally: Tally,
+}
+
+impl<A: Clone + PartialEq> Crawler<A> {
+    /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only counted.
+    pub(crate) fn new(own: NodeId, max_nodes: usize, contacts: impl IntoIterator<Item = Contact<A>>) -> Self {
+        let mut walk = Self {
+            own,
+            max_nodes,
+            nodes: HashMap::new(),
+            queue: VecDeque::new(),
+            open: VecDeque::new(),
+            again: VecDeque::new(),
+            postponed: VecDeque::new(),
+            accounts: HashMap::new(),
+            in_flight: 0,
+            requests: 0,
+            unanswered: 0,
+            left_out: 0,
+            settled: 0,
+            tally: Tally::new(),
+        };
+        for contact in contacts {
+            walk.hear(contact);
+        }
+        walk
+    }
+
+    /// The next request; `None` if there is none until another one ends. The crawl is complete if none is in flight.
+    pub(crate) fn next(&mut self) -> Option<Question<A>> {
+        let mut next = self.open.pop_front();
+        next = next.or_else(|| self.next_credible().map(TableDump::new));
+        next = next.or_else(|| self.again.pop_front());
+        if next.is_none() && self.in_flight == 0 {
+            next = self.postponed.pop_front();
+            if let Some(interview) = &mut next {
+                interview.alone = true;
+            }
+        }
+        self.in_flight += usize::from(next.is_some());
+        next.map(Question)
+    }
+
+    /// The next node that was not asked yet, without those that only a malicious node has named.
+    fn next_credible(&mut self) -> Option<Contact<A>> {
+        while let Some(contact) = self.queue.pop_front() {
+            if !self.is_named_by_liar(contact.id) {
+                return Some(contact);
+            }
+            if let Some(pending) = self
+                .nodes
+                .get_mut(&contact.id)
+                .and_then(|node| node.pending.as_mut())
+                && let Namer::One(liar) = pending.namer
+            {
+                pending.namer = Namer::Liar(liar);
+            }
+        }
+        None
+    }
+
+    fn namer(&self, id: NodeId) -> Option<NodeId> {
+        match self.nodes.get(&id)?.pending.as_ref()?.namer {
+            Namer::One(namer) | Namer::Liar(namer) => Some(namer),
+            Namer::Trusted => None,
+        }
+    }
+
+    fn is_named_by_liar(&self, id: NodeId) -> bool {
+        let account = self.namer(id).and_then(|namer| self.accounts.get(&namer));
+        account.is_some_and(|account| account.silent >= MAX_SILENT && account.silent > 4 * account.answered)
+    }
+
+    /// Handles an answer.
+    pub(crate) fn on_told(&mut self, question: Question<A>, closer: Vec<Contact<A>>, took: Duration) {
+        let Question(mut interview) = question;
+        self.ended();
+        self.requests += 1;
+        let id = interview.contact.id;
+        self.settle(id, State::Answered);
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.address = interview.contact.address.clone();
+            node.fastest = node
+                .fastest
+                .min(u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1));
+        }
+        let news = interview.on_told(closer);
+        for (bucket, contact) in news.contacts {
+            // Honest nodes leave out the requesting node, so do not count it for the others.
+            if contact.id != self.own {
+                self.weigh(bucket, contact, id);
+            }
+        }
+        interview.alone = false;
+        if !news.complete {
+            self.open.push_back(interview);
+        }
+        self.release();
+    }
+
+    /// Handles a failed request.
+    pub(crate) fn on_failed(&mut self, question: Question<A>, why: QueryError) {
+        let Question(mut interview) = question;
+        self.ended();
+        let id = interview.contact.id;
+        match why {
+            QueryError::Refused => {
+                self.requests += 1;
+                // An earlier answer takes precedence.
+                self.settle(id, State::Refused);
+                self.release();
+            }
+            QueryError::Unanswered => {
+                self.requests += 1;
+                self.unanswered += 1;
+                interview.unanswered += 1;
+                interview.alone = false;
+                if interview.unanswered == 1
+                    && let Some(namer) = self.namer(id)
+                {
+                    self.accounts.entry(namer).or_default().silent += 1;
+                }
+                if interview.unanswered < ATTEMPTS && !self.is_named_by_liar(id) {
+                    self.again.push_back(interview);
+                } else {
+                    self.give_up(interview.contact);
+                }
+                self.release();
+            }
+            // The request was not sent. Retry it after another one, or drop it if there is none.
+            _ if !interview.alone => self.postponed.push_back(interview),
+            // It has not answered before, and its address group has reached its dial limit.
+            _ if interview.unanswered > 0 => self.give_up(interview.contact),
+            _ => {}
+        }
+    }
+
+    /// The progress so far.
+    pub(crate) fn progress(&self) -> CrawlProgress {
+        CrawlProgress {
+            heard: self.nodes.len(),
+            settled: self.settled,
+            requests: self.requests,
+        }
+    }
+
+    fn ended(&mut self) {
+        self.in_flight = self.in_flight.saturating_sub(1);
+    }
+
+    /// Retries one request that could not be sent.
+    fn release(&mut self) {
+        let waiting = self.postponed.pop_front();
+        self.open.extend(waiting);
+    }
+
+    /// Handles a contact that a node has in this bucket.
+    fn weigh(&mut self, bucket: u8, contact: Contact<A>, namer: NodeId) {
+        let id = contact.id;
+        self.tally.told(bucket);
+        let is_new = !self.nodes.contains_key(&id);
+        self.hear(contact.clone());
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return; // Left out.
+        };
+        match node.state {
+            State::Unknown => {
+                let pending = node.pending();
+                note(&mut pending.mentions, bucket);
+                match pending.namer {
+                    _ if is_new => pending.namer = Namer::One(namer),
+                    Namer::One(first) if first != namer => pending.namer = Namer::Trusted,
+                    Namer::Liar(first) if first != namer => {
+                        pending.namer = Namer::Trusted;
+                        self.queue.push_back(contact);
+                    }
+                    _ => {}
+                }
+            }
+            State::Answered | State::Refused => self.tally.count(bucket, true, 1),
+            State::Dead => self.tally.count(bucket, false, 1),
+        }
+    }
+
+    /// Adds a node, or another address of a known one.
+    fn hear(&mut self, contact: Contact<A>) {
+        if contact.id == self.own {
+            return;
+        }
+        let full = self.nodes.len() >= self.max_nodes;
+        let Some(node) = self.nodes.get_mut(&contact.id) else {
+            if full {
+                self.left_out += 1;
+                return;
+            }
+            let heard = Heard {
+                address: contact.address.clone(),
+                pending: None,
+                fastest: u32::MAX,
+                addresses: 1,
+                state: State::Unknown,
+            };
+            self.nodes.insert(contact.id, heard);
+            self.queue.push_back(contact);
+            return;
+        };
+        let alive = matches!(node.state, State::Answered | State::Refused);
+        let others = node.pending.as_ref().map_or(&[][..], |pending| &pending.others);
+        let known = node.address == contact.address || others.contains(&contact.address);
+        if alive || known || usize::from(node.addresses) >= MAX_ADDRESSES {
+            return;
+        }
+        node.addresses += 1;
+        match node.state {
+            State::Dead => {
+                // It may have moved to this address.
+                node.address = contact.address.clone();
+                self.queue.push_back(contact);
+            }
+            _ => node.pending().others.push(contact.address),
+        }
+    }
+
+    /// Tries another address of a node that does not answer, or marks it as dead.
+    fn give_up(&mut self, contact: Contact<A>) {
+        let Some(node) = self.nodes.get_mut(&contact.id) else {
+            return;
+        };
+        if matches!(node.state, State::Answered | State::Refused) {
+            return; // It has answered an earlier request.
+        }
+        match node.pending.as_mut().and_then(|pending| pending.others.pop()) {
+            Some(address) => {
+                node.address = address.clone();
+                self.queue.push_back(Contact::new(contact.id, address));
+            }
+            None => self.settle(contact.id, State::Dead),
+        }
+    }
+
+    fn settle(&mut self, id: NodeId, state: State) {
+        let Some(node) = self.nodes.get_mut(&id) else {
+            return;
+        };
+        let alive = state != State::Dead;
+        match node.state {
+            State::Answered | State::Refused => return,
+            State::Unknown => self.settled += 1,
+            // It answers at another address.
+            State::Dead => {}
+        }
+        node.state = state;
+        if let Some(pending) = node.pending.take() {
+            if let (Namer::One(namer), true) = (pending.namer, alive) {
+                self.accounts.entry(namer).or_default().answered += 1;
+            }
+            self.tally.settle(pending.mentions, alive);
+        }
+    }
+}

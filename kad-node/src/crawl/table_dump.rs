@@ -1,0 +1,152 @@
+//! Reads the routing table of one node, bucket by bucket.
+//!
+//! FIND_NODE returns the contacts nearest to a target. A target that differs from the node's id only in bit `i` lies in
+//! its bucket `i`. So the answer has the contacts of this bucket first, then those that share more bits with the node,
+//! and finally those that share fewer. An answer that contains the latter has all contacts that share more bits, so no
+//! further request is needed. An answer without new contacts proves nothing, as full buckets may follow an empty one.
+
+use std::collections::BTreeSet;
+
+use kad_core::{Contact, Key, NodeId};
+
+/// The most requests to one node. With random ids, the last bucket of a routing table is about log2(nodes / k), which
+/// is 16 in a network of a million; a node with many more contacts has invented them.
+pub(crate) const MAX_QUESTIONS: u32 = 40;
+
+/// The known part of the routing table of one node.
+#[derive(Debug)]
+pub(crate) struct TableDump<A> {
+    pub(crate) contact: Contact<A>,
+    /// The bucket for the next request.
+    bucket: u32,
+    /// Ids in its answers, at most those of [`MAX_QUESTIONS`] answers.
+    told: BTreeSet<NodeId>,
+    /// Consecutive requests without an answer.
+    pub(super) unanswered: u8,
+    /// Whether no other request is left, so a request that cannot be sent now is dropped.
+    pub(super) alone: bool,
+}
+
+/// The new information in an answer.
+#[derive(Debug)]
+pub(crate) struct News<A> {
+    /// Contacts that were in no earlier answer of this node, each with its bucket in the node's table.
+    pub(crate) contacts: Vec<(u8, Contact<A>)>,
+    /// Whether no further request is needed.
+    pub(crate) complete: bool,
+}
+
+impl<A> TableDump<A> {
+    pub(crate) const fn new(contact: Contact<A>) -> Self {
+        Self {
+            contact,
+            bucket: 0,
+            told: BTreeSet::new(),
+            unanswered: 0,
+            alone: false,
+        }
+    }
+
+    /// The target of the next request: the node's id with one bit flipped.
+    pub(crate) fn target(&self) -> Key {
+        let mut limbs = self.contact.id.to_limbs();
+        limbs[(self.bucket / 64) as usize] ^= 1 << (63 - self.bucket % 64);
+        Key::from_limbs(limbs)
+    }
+
+    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. The node itself does not count.
+    pub(crate) fn on_told(&mut self, closer: Vec<Contact<A>>) -> News<A> {
+        self.unanswered = 0;
+        // An empty answer means that the routing table is empty.
+        let mut complete = closer.is_empty();
+        let mut contacts = Vec::new();
+        for contact in closer {
+            let shared = contact.id.distance(self.contact.id.to_key()).leading_zeros();
+            let Ok(bucket) = u8::try_from(shared) else {
+                continue; // It shares all bits: the node itself.
+            };
+            complete |= shared < self.bucket;
+            if self.told.insert(contact.id) {
+                contacts.push((bucket, contact));
+            }
+        }
+        self.bucket += 1;
+        complete |= self.bucket >= MAX_QUESTIONS;
+        News { contacts, complete }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::Instant;
+    use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Queries a table until its dump is complete. Returns the ids received and the number of requests.
+    fn interviewed(table: &RoutingTable<u32>, k: usize) -> (BTreeSet<NodeId>, u32) {
+        let mut interview = TableDump::new(Contact::new(table.local(), 0));
+        let mut scratch = ClosestScratch::default();
+        let mut told = BTreeSet::new();
+        for questions in 1.. {
+            let closest = table.closest(interview.target(), k, &mut scratch);
+            let news = interview.on_told(closest.map(|entry| *entry.contact).collect());
+            for (bucket, contact) in news.contacts {
+                let shared = contact.id.distance(table.local().to_key()).leading_zeros();
+                assert_eq!(u32::from(bucket), shared);
+                assert!(told.insert(contact.id), "told twice");
+            }
+            if news.complete {
+                return (told, questions);
+            }
+        }
+        unreachable!("questions are numbered without end");
+    }
+
+    proptest! {
+        #[test]
+        fn an_honest_table_is_dumped_completely(
+            local in any::<[u8; 32]>(),
+            ids in prop::collection::vec(any::<[u8; 32]>(), 0..400),
+            // Few bits of the ids, so that there are gaps between the buckets.
+            shift in 0..8u32,
+            k in 1..24usize,
+        ) {
+            let mut table = RoutingTable::new(NodeId::from_bytes(local), TableConfig::new(k, 0));
+            for id in ids {
+                let mut limbs = NodeId::from_bytes(id).to_limbs();
+                limbs[0] = table.local().to_limbs()[0] ^ limbs[0] & (limbs[1] >> shift) & (limbs[2] >> shift);
+                let _ = table.answered(Instant::ZERO, &Contact::new(NodeId::from_limbs(limbs), 1), None);
+            }
+            let buckets = table.deepest().map_or(0, |deepest| deepest + 1);
+            prop_assume!(buckets < MAX_QUESTIONS);
+            let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
+            let (told, questions) = interviewed(&table, k);
+            prop_assert_eq!(told, all);
+            prop_assert!(questions <= buckets + 1, "{} questions for {} buckets", questions, buckets);
+        }
+
+        #[test]
+        fn whatever_is_answered_an_interview_ends(answers in prop::collection::vec(any::<[u8; 32]>(), 50..60)) {
+            let mut interview = TableDump::new(Contact::new(NodeId::default(), 0));
+            let mut answers = answers.into_iter();
+            for question in 1..=MAX_QUESTIONS {
+                // A new id in every answer, as near as the liar likes.
+                let mut id = answers.next().expect("more answers than questions");
+                id[..5].fill(0);
+                let news = interview.on_told(vec![Contact::new(NodeId::from_bytes(id), 1)]);
+                prop_assert_eq!(news.complete, question == MAX_QUESTIONS);
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_returns_no_contacts_is_asked_once_and_its_own_id_is_ignored() {
+        let itself = Contact::new(NodeId::from_bytes([7; 32]), 1);
+        let news = TableDump::new(itself).on_told(Vec::new());
+        assert!(news.complete && news.contacts.is_empty());
+        let news = TableDump::new(itself).on_told(vec![itself; 32]);
+        assert!(!news.complete && news.contacts.is_empty());
+    }
+}

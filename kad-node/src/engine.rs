@@ -1,0 +1,5 @@
+//! The engine of a node: the task that drives the state machine of `kad-core`, and the handle for its other tasks.
+
+pub(crate) mod driver;
+pub(crate) mod handle;
+pub(crate) mod membership;

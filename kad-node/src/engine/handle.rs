@@ -1,0 +1,223 @@
+//! Commands to the driver, and their outcomes.
+
+use std::time::Duration;
+
+use kad_core::{Command, Contact, Kademlia, Outcome, QueryError, QueryId, QueryStats};
+use kad_net::nat::reachability::Role;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::engine::driver::DriverCommand;
+use crate::engine::membership::{JoinState, TableState};
+use crate::error::NodeError;
+
+/// How long a query waits for the first contact after the node has started: longer than the timeout of a bootstrap
+/// node.
+const FIRST_CONTACT_WITHIN: Duration = Duration::from_secs(10);
+
+/// Sends commands to the driver and waits for their outcome.
+pub(crate) struct DriverHandle<A> {
+    orders: mpsc::Sender<DriverCommand<A>>,
+    start: Option<Start>,
+}
+
+/// The progress of a starting node.
+#[derive(Clone)]
+pub(crate) struct Start {
+    pub(crate) table_state: watch::Receiver<TableState>,
+    pub(crate) join: watch::Receiver<JoinState>,
+}
+
+impl Start {
+    fn is_over(&self) -> bool {
+        *self.table_state.borrow() > TableState::Empty || *self.join.borrow() != JoinState::Joining
+    }
+
+    /// Waits for the first contact while the node joins; returns whether there is one.
+    async fn first_contact(mut self) -> bool {
+        let first = async {
+            tokio::select! {
+                known = self.table_state.wait_for(|&table_state| table_state > TableState::Empty) => known.is_ok(),
+                _ = self.join.wait_for(|state| *state != JoinState::Joining) => false,
+            }
+        };
+        let first = tokio::time::timeout(FIRST_CONTACT_WITHIN, first);
+        first.await.unwrap_or(false)
+    }
+}
+
+impl<A> Clone for DriverHandle<A> {
+    fn clone(&self) -> Self {
+        Self {
+            orders: self.orders.clone(),
+            start: self.start.clone(),
+        }
+    }
+}
+
+/// Cancels a query whose future is dropped.
+struct CancelOnDrop<'a, A> {
+    orders: &'a mpsc::Sender<DriverCommand<A>>,
+    is_running: bool,
+}
+
+impl<A> Drop for CancelOnDrop<'_, A> {
+    fn drop(&mut self) {
+        if self.is_running {
+            // If the channel is full, the query runs until it ends or another caller cancels.
+            let _ = self.orders.try_send(DriverCommand::Cancel);
+        }
+    }
+}
+
+impl<A: Clone> DriverHandle<A> {
+    pub(crate) fn new(orders: mpsc::Sender<DriverCommand<A>>) -> Self {
+        Self { orders, start: None }
+    }
+
+    /// Makes queries of a starting node wait for the first contact.
+    pub(crate) fn with_start(self, start: Start) -> Self {
+        Self {
+            start: Some(start),
+            ..self
+        }
+    }
+
+    pub(crate) async fn ask(&self, command: Command<A>) -> Result<(Outcome<A>, QueryStats), NodeError> {
+        let (_, outcome, effort) = self.query(command).await?;
+        Ok((outcome, effort))
+    }
+
+    /// Runs a command, and returns its outcome and its id in events. While the node starts, a command that fails for
+    /// lack of contacts is repeated once there is one.
+    pub(crate) async fn query(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, Outcome<A>, QueryStats), NodeError> {
+        let Some(start) = self.start.as_ref().filter(|start| !start.is_over()) else {
+            return self.query_once(command).await;
+        };
+        match self.query_once(command.clone()).await {
+            Err(NodeError::Query(QueryError::NoContacts)) if start.clone().first_contact().await => {
+                self.query_once(command).await
+            }
+            ended => ended,
+        }
+    }
+
+    async fn query_once(&self, command: Command<A>) -> Result<(QueryId, Outcome<A>, QueryStats), NodeError> {
+        let (answer, outcome) = oneshot::channel();
+        self.orders
+            .send(DriverCommand::Query { command, answer })
+            .await
+            .map_err(|_| NodeError::Stopped)?;
+        let mut guard = CancelOnDrop {
+            orders: &self.orders,
+            is_running: true,
+        };
+        let outcome = outcome.await;
+        guard.is_running = false;
+        let (query, outcome, effort) = outcome.map_err(|_| NodeError::Stopped)?;
+        Ok((query, outcome?, effort))
+    }
+
+    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
+        match self.ask(Command::Bootstrap { contacts }).await?.0 {
+            Outcome::Bootstrapped { contacts } => Ok(contacts),
+            _ => Err(NodeError::Stopped),
+        }
+    }
+
+    /// Waits until the driver has stopped, for whatever reason.
+    pub(crate) async fn ended(&self) {
+        self.orders.closed().await;
+    }
+
+    /// Returns a handle that does not keep the node alive.
+    pub(crate) fn downgrade(&self) -> WeakDriverHandle<A> {
+        WeakDriverHandle {
+            orders: self.orders.downgrade(),
+        }
+    }
+
+    pub(crate) async fn order(&self, order: DriverCommand<A>) -> Result<(), NodeError> {
+        self.orders.send(order).await.map_err(|_| NodeError::Stopped)
+    }
+}
+
+/// An [`DriverHandle`] for tasks of the node, which must not keep the node alive.
+pub(crate) struct WeakDriverHandle<A> {
+    orders: mpsc::WeakSender<DriverCommand<A>>,
+}
+
+impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
+    fn upgrade(&self) -> Option<DriverHandle<A>> {
+        Some(DriverHandle {
+            orders: self.orders.upgrade()?,
+            start: None,
+        })
+    }
+
+    /// Whether the node has stopped, or is about to.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.orders.upgrade().is_none_or(|orders| orders.is_closed())
+    }
+
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel it at once: callers
+    /// stop with the node.
+    pub(crate) async fn ask(&self, command: Command<A>) -> Result<Outcome<A>, NodeError> {
+        let engine = self.upgrade().ok_or(NodeError::Stopped)?;
+        let (answer, outcome) = oneshot::channel();
+        engine.order(DriverCommand::Query { command, answer }).await?;
+        drop(engine); // Do not keep the node alive while waiting.
+        let (_, outcome, _) = outcome.await.map_err(|_| NodeError::Stopped)?;
+        Ok(outcome?)
+    }
+
+    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
+        match self.ask(Command::Bootstrap { contacts }).await? {
+            Outcome::Bootstrapped { contacts } => Ok(contacts),
+            _ => Err(NodeError::Stopped),
+        }
+    }
+
+    /// Shuts the driver down.
+    pub(crate) async fn shut_down(&self) {
+        if let Some(engine) = self.upgrade() {
+            // The driver may have stopped already.
+            let _ = engine.order(DriverCommand::Shutdown).await;
+        }
+    }
+
+    /// Switches the driver to server or client mode.
+    pub(crate) async fn take_role(&self, role: Role) -> Result<(), NodeError> {
+        let engine = self.upgrade().ok_or(NodeError::Stopped)?;
+        let read_only = role == Role::Client;
+        engine.order(DriverCommand::Role { read_only }).await
+    }
+
+    /// The contacts of the routing table; `None` if the node has stopped.
+    pub(crate) async fn contacts(&self) -> Option<Vec<Contact<A>>> {
+        self.look(|machine| {
+            let contacts = machine.table().contacts();
+            contacts.map(|entry| entry.contact.clone()).collect()
+        })
+        .await
+    }
+
+    /// Reads from the state machine; `None` if the node has stopped.
+    pub(crate) async fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (answer, seen) = oneshot::channel();
+        let look = move |machine: &Kademlia<A>| {
+            // The caller may have dropped the future.
+            let _ = answer.send(look(machine));
+        };
+        self.upgrade()?
+            .order(DriverCommand::Look(Box::new(look)))
+            .await
+            .ok()?;
+        seen.await.ok()
+    }
+}

@@ -1,0 +1,240 @@
+//! Files of any size, stored as values of at most 64 KiB.
+//!
+//! A file is stored as a tree of content-addressed chunks; [`tree`] describes the layout. The key of the file is the
+//! hash of its root, so readers verify every byte, whichever node sends it. A file that fits into one chunk is a plain
+//! value, and any immutable value can be fetched as a file.
+//!
+//! Files are stored and fetched as streams, several chunks at a time. Memory holds [`FileOptions::parallel`] chunks,
+//! one index node per level and a few stripes of an erasure-coded file, whatever the size of the file. Pipes work as
+//! well as files.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_node::Node;
+//! use kad_node::files::{FetchOptions, FileOptions};
+//!
+//! let node = Node::builder().bootstrap("203.0.113.7:4000".parse::<kad_node::Peer>()?).spawn().await?;
+//! node.joined().await?;
+//!
+//! let film = tokio::fs::File::open("film.mkv").await?;
+//! let stored = node.files().put(film, FileOptions::default().quorum(3), |_| ()).await?;
+//! println!("{} ({} chunks, at least {} copies of each)", stored.key, stored.chunks, stored.copies_min);
+//!
+//! let fetched = node
+//!     .files()
+//!     .get_to(stored.key, "copy.mkv", FetchOptions::default(), |done| {
+//!         println!("{} of {} bytes", done.bytes, done.total.unwrap_or_default());
+//!     })
+//!     .await?;
+//! assert_eq!(fetched.bytes, stored.bytes);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Nodes that have the key can read the file, and holders can read the chunks that they hold, unless the file is
+//! encrypted ([`FileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`]
+//! and never enters the network. An erasure-coded file ([`FileOptions::code`]) survives the loss of chunks. Both can be
+//! combined:
+//!
+//! ```no_run
+//! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
+//! use kad_node::files::{Code, FetchOptions, FileOptions};
+//!
+//! let options = FileOptions::default().encrypt(true).code(Code::new(10, 6)?);
+//! let stored = node.files().put(&b"for your eyes only"[..], options, |_| ()).await?;
+//! let reference = stored.reference(); // reference.reveal() is the text to share with readers.
+//!
+//! let mut copy = Vec::new();
+//! node.files().get(&reference, &mut copy, FetchOptions::default(), |_| ()).await?;
+//! assert_eq!(copy, b"for your eyes only");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Chunks expire after their time to live like all records, unless a node republishes them: the one that stored them
+//! ([`FileOptions::keep`]), or any other that pins the file ([`Files::pin`]).
+//! [`FetchOptions::repair`] and [`Files::repair`] restore missing replicas on request.
+
+mod chunks;
+mod code;
+mod encryption;
+mod error;
+mod get;
+pub mod holdings;
+mod options;
+mod part;
+pub mod pinned;
+mod put;
+mod reference;
+mod repair;
+mod stripe;
+mod survey;
+mod tend;
+#[cfg(test)]
+mod tests;
+pub mod tree;
+
+use std::time::Duration;
+
+use kad_core::{Contact, Key, UnixTime};
+use kad_net::WireAddress;
+use kad_net::quic::QuicAddress;
+
+pub use self::code::{Code, CodeError, MAX_DATA, MAX_PARITY};
+pub use self::encryption::Secret;
+pub use self::error::{GetFileError, PutFileError};
+pub use self::options::{DEFAULT_CODE, DEFAULT_COPIES, FetchOptions, FileOptions, Repair};
+pub use self::reference::{Reference, ReferenceError};
+#[cfg(test)]
+pub(crate) use self::survey::Survey;
+pub(crate) use self::survey::{Tree, indexes_below, survey};
+pub use self::tend::RepairedFile;
+use crate::node::Node;
+
+/// Chunks stored or fetched at once by default. Transfers take turns on the uplink, so a slow uplink is not flooded; on
+/// a fast one the lookups of some chunks overlap with the transfers of others. Raise it for fast paths with a long
+/// round-trip time.
+pub const DEFAULT_PARALLEL: usize = 8;
+
+/// The most chunks in flight: a quarter of the queries that a node allows its application, 4 MiB of memory.
+pub const MAX_PARALLEL: usize = 64;
+
+/// Attempts for one chunk before the whole file fails, so that short outages do no harm.
+pub const ATTEMPTS: u32 = 3;
+
+/// The pause before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
+/// has replaced them after about this time.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+
+/// The files of a node, as returned by [`Node::files`].
+pub struct Files<'a, A = QuicAddress> {
+    node: &'a Node<A>,
+}
+
+impl<A> Copy for Files<'_, A> {}
+
+impl<A> Clone for Files<'_, A> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Stores, fetches and pins files of any size.
+    #[must_use]
+    pub fn files(&self) -> Files<'_, A> {
+        Files { node: self }
+    }
+}
+
+/// Progress of storing or fetching a file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Progress {
+    /// Bytes stored, or fetched, verified and written.
+    pub bytes: u64,
+    /// Chunks that carried these bytes.
+    pub chunks: u64,
+    /// Requests sent to other nodes.
+    pub rpcs: u64,
+    /// Size of the whole file in bytes, known only while it is fetched. For an encrypted file this is an upper bound
+    /// until the last chunk is decrypted.
+    pub total: Option<u64>,
+}
+
+/// A file of which every record is stored.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct StoredFile<A> {
+    /// The key of the file.
+    pub key: Key,
+    /// Its size in bytes.
+    pub bytes: u64,
+    /// Decrypts the file, if it is encrypted. It cannot be recovered if it is lost.
+    pub secret: Option<Secret>,
+    /// Number of data chunks, at least 1.
+    pub chunks: u64,
+    /// Number of parity chunks; 0 if the file is not erasure-coded.
+    pub parity: u64,
+    /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
+    pub indexes: u64,
+    /// Fewest acknowledged replicas of a record.
+    pub copies_min: usize,
+    /// Mean number of acknowledged replicas of a record.
+    pub copies_mean: f64,
+    /// Bytes of all its records. This node uploads each about once, whatever the number of replicas.
+    pub record_bytes: u64,
+    /// Bytes stored across the network: those of each record at each node that acknowledged it.
+    pub stored_bytes: u64,
+    /// When the first of its records expires.
+    pub expires: UnixTime,
+    /// Requests sent to other nodes, without those of failed attempts.
+    pub rpcs: u64,
+    /// The nodes that acknowledged the root.
+    pub holders_of_root: Vec<Contact<A>>,
+}
+
+impl<A> StoredFile<A> {
+    /// Key and secret of the file, for [`Files::get`].
+    #[must_use]
+    pub fn reference(&self) -> Reference {
+        let mut reference = Reference::from(self.key);
+        reference.secret.clone_from(&self.secret);
+        reference
+    }
+}
+
+/// A completely fetched file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FetchedFile {
+    /// Its size in bytes.
+    pub bytes: u64,
+    /// Number of data chunks, at least 1.
+    pub chunks: u64,
+    /// Data chunks that were not found and were restored from parity.
+    pub restored: u64,
+    /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
+    pub indexes: u64,
+    /// What was repaired; all zeros without [`FetchOptions::repair`].
+    pub repair: Repaired,
+    /// When the first of the fetched records expires.
+    pub expires: UnixTime,
+    /// Requests sent to other nodes, without those of failed attempts.
+    pub rpcs: u64,
+}
+
+/// Result of a repair.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Repaired {
+    /// Records whose replicas were counted: chunks, parity chunks and index nodes.
+    pub checked: u64,
+    /// Records that had too few replicas and were stored again.
+    pub stored: u64,
+    /// Records that this node has newly pinned; 0 unless it pins the file
+    /// ([`Files::pin`]).
+    pub kept: u64,
+    /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
+    pub failed: u64,
+    /// Failed records that this node could not pin because its own records had reached their limits.
+    pub no_room: u64,
+}
+
+/// Limits and timing of one operation on a file.
+#[derive(Debug, Clone, Copy)]
+struct Plan {
+    limits: tree::SizeLimits,
+    parallel: usize,
+    first_pause: Duration,
+}
+
+impl Plan {
+    fn new(max_value: usize, parallel: usize) -> Self {
+        Self {
+            limits: tree::SizeLimits::of_network(max_value),
+            parallel: parallel.clamp(1, MAX_PARALLEL),
+            first_pause: FIRST_PAUSE,
+        }
+    }
+}

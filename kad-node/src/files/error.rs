@@ -1,0 +1,240 @@
+//! Errors of storing and fetching files.
+
+use std::io;
+use std::path::PathBuf;
+
+use kad_core::Key;
+
+use super::Code;
+use super::tree::IndexError;
+use crate::NodeError;
+
+/// Why a file was not stored. Chunks that were stored remain in the network until they expire, without a root that
+/// names them. Storing the same file again starts from the beginning and gives the same key, unless it is encrypted.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PutFileError {
+    /// The source could not be read.
+    #[error("the file cannot be read: {0}")]
+    Read(#[source] io::Error),
+    /// A chunk was not acknowledged by a quorum in any attempt.
+    #[error("chunk {index} (at byte {offset}, key {key}) could not be stored: {source}")]
+    Chunk {
+        /// Number of the chunk, from 0.
+        index: u64,
+        /// Its offset in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+        /// Error of the last attempt.
+        source: NodeError,
+    },
+    /// A parity chunk was not acknowledged by a quorum in any attempt.
+    #[error("parity chunk {index} of stripe {stripe} (key {key}) could not be stored: {source}")]
+    Parity {
+        /// Number of the stripe, from 0.
+        stripe: u64,
+        /// Number of the parity chunk in its stripe, from 0.
+        index: u64,
+        /// Its key.
+        key: Key,
+        /// Error of the last attempt.
+        source: NodeError,
+    },
+    /// An index node was not acknowledged by a quorum in any attempt.
+    #[error("an index of level {level} (key {key}) could not be stored: {source}")]
+    Index {
+        /// Its level, from 1.
+        level: u8,
+        /// Its key.
+        key: Key,
+        /// Error of the last attempt.
+        source: NodeError,
+    },
+    /// The file has more chunks than a tree can have. With chunks of the default size the limit is more than half an
+    /// exabyte.
+    #[error("the file is too large: it needs more than {levels} levels of index nodes", levels = super::tree::MAX_LEVEL)]
+    TooLarge,
+    /// The largest value of the network is too small for an index node, or for one with a stripe of this code.
+    #[error("the largest value of this network is too small for files{}", of_code(.code.as_ref()))]
+    TinyValues {
+        /// The requested code.
+        code: Option<Code>,
+    },
+    /// The operating system provided no random bytes for a secret.
+    #[error("the operating system provided no random bytes: {0}")]
+    Entropy(#[source] io::Error),
+}
+
+fn of_code(code: Option<&Code>) -> String {
+    code.map_or_else(String::new, |code| {
+        format!(" with code {code}; choose a code with fewer chunks, or none")
+    })
+}
+
+/// Why a file was not fetched. All bytes written before the error are verified and in order.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum GetFileError {
+    /// No node near the key has a value for it: none was stored, or it has expired.
+    #[error("{key} was not found: no file was stored under this key, or it has expired")]
+    NotFound {
+        /// The requested key.
+        key: Key,
+    },
+    /// A chunk was not found.
+    #[error("the file is incomplete: chunk {index} (at byte {offset}, key {key}) was not found")]
+    MissingChunk {
+        /// Number of the chunk, from 0.
+        index: u64,
+        /// Its offset in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+    },
+    /// A stripe has lost more chunks than its parity can restore.
+    #[error(
+        "the file is incomplete: stripe {stripe} (at byte {offset}) needs {needed} chunks, \
+         and {found} were found"
+    )]
+    LostStripe {
+        /// Number of the stripe, from 0.
+        stripe: u64,
+        /// Offset of its first chunk in the file, in bytes.
+        offset: u64,
+        /// Number of chunks found, parity included.
+        found: usize,
+        /// Number of chunks that restore it: that of its data chunks.
+        needed: usize,
+    },
+    /// A chunk is missing, and the parity that the index names was not computed from the chunks of its stripe. The
+    /// publisher made this file.
+    #[error(
+        "the file is malformed: the parity of stripe {stripe} (at byte {offset}) does not match its chunks"
+    )]
+    BadParity {
+        /// Number of the stripe, from 0.
+        stripe: u64,
+        /// Offset of its first chunk in the file, in bytes.
+        offset: u64,
+    },
+    /// The file is encrypted, and no secret was given.
+    #[error("this file is encrypted; give its whole key, KEY#SECRET, as 'kad-node put' printed it")]
+    Sealed,
+    /// The file is encrypted with another secret.
+    #[error("the secret behind the # is not that of this file; give the name as 'kad-node put' printed it")]
+    WrongSecret,
+    /// A secret was given, but the file is not encrypted.
+    #[error("this file is not encrypted; give its key alone, without the # and what follows")]
+    NotEncrypted,
+    /// A chunk was not encrypted with the secret for its position: a node without the secret has assembled this file,
+    /// perhaps from chunks of genuine ones. No byte of the chunk was written.
+    #[error(
+        "the file is forged: chunk {index} (key {key}) was not encrypted for its position with the secret of this file"
+    )]
+    Forged {
+        /// Number of the chunk, from 0.
+        index: u64,
+        /// Its key.
+        key: Key,
+    },
+    /// An index node was not found.
+    #[error(
+        "the file is incomplete: the index node of level {level} at byte {offset} (key {key}) was not found"
+    )]
+    MissingIndex {
+        /// Its level, from 1.
+        level: u8,
+        /// Offset of its first chunk in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+    },
+    /// The lookup of a record failed in every attempt.
+    #[error("the lookup of the file's part at byte {offset} (key {key}) failed: {source}")]
+    Lookup {
+        /// Its offset in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+        /// Error of the last attempt.
+        source: NodeError,
+    },
+    /// The index names something else than a chunk of the expected size.
+    #[error(
+        "the file is malformed: chunk {index} (at byte {offset}, key {key}) should be {expected} bytes, but is {found}"
+    )]
+    WrongChunk {
+        /// Number of the chunk, from 0.
+        index: u64,
+        /// Its offset in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+        /// The expected size in bytes.
+        expected: u64,
+        /// What was found, in words: a number of bytes, or an index.
+        found: String,
+    },
+    /// The index names plain data in the place of an index node.
+    #[error(
+        "the file is malformed: {key} (at byte {offset}) should be an index node of level {level}, but is data"
+    )]
+    NoIndex {
+        /// The expected level, from 1.
+        level: u8,
+        /// Offset of its first chunk in the file, in bytes.
+        offset: u64,
+        /// Its key.
+        key: Key,
+    },
+    /// An index node is invalid.
+    #[error("the file is malformed: the index node {key} is invalid: {source}")]
+    BadIndex {
+        /// Its key.
+        key: Key,
+        /// Why it is invalid.
+        source: IndexError,
+    },
+    /// The file is larger than [`FetchOptions::max_bytes`](super::FetchOptions::max_bytes). Nothing was written, unless
+    /// the file is encrypted and exceeds the limit only with its last chunk.
+    #[error("the file has {bytes} bytes, more than the limit of {limit}")]
+    TooLarge {
+        /// Its size as given by the root. For an encrypted file, the bytes that it has at least.
+        bytes: u64,
+        /// The largest allowed size in bytes.
+        limit: u64,
+    },
+    /// The file is larger than the free space on the disk. Nothing was written.
+    #[error("the file has {bytes} bytes, and there is room for {room} where it should go")]
+    DiskFull {
+        /// Its size in bytes, at least.
+        bytes: u64,
+        /// The bytes that would fit.
+        room: u64,
+    },
+    /// The node's own records reached their limits (`Limits::max_own_records` and `max_own_bytes`) before the whole
+    /// file was pinned. Records pinned until then stay pinned; the rest was not fetched.
+    #[error(
+        "this node's own records reached their limits before all of the file was stored; remove something with \
+         'kad-node pin rm', or raise own_records and own_bytes"
+    )]
+    NoRoom {
+        /// The key of the file.
+        key: Key,
+    },
+    /// The largest value of the network is too small for an index node, or for one with a stripe of the file's code.
+    #[error("the largest value of this network is too small for this file")]
+    TinyValues,
+    /// The sink could not be written.
+    #[error("the output cannot be written: {0}")]
+    Write(#[source] io::Error),
+    /// The target could not be created or replaced. A file that had this name before is unchanged.
+    #[error("{path} cannot be written: {source}", path = .path.display())]
+    Target {
+        /// The file or directory.
+        path: PathBuf,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+}

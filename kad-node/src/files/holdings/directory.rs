@@ -1,0 +1,128 @@
+//! Access to a data directory that no running node uses.
+
+use std::path::{Path, PathBuf};
+
+use kad_core::{Key, NetworkId, Parameters, Rules, UnixTime};
+use kad_store::{Limits, RedbBackend, RedbConfig, Store, StoreError};
+
+use super::{Listing, listing, own_slots};
+use crate::error::SpawnError;
+use crate::files::pinned::{PinError, PinnedFiles};
+use crate::storage::data_directory::DataDirectory;
+
+/// A data directory, locked while this value exists.
+pub struct Holdings {
+    rules: Rules,
+    kept: PinnedFiles,
+    store: Store,
+    _directory: DataDirectory,
+}
+
+/// Result of [`Holdings::forget`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Forgotten {
+    /// Number of removed records.
+    pub records: u64,
+    /// Number of records that remain because another pinned file contains them.
+    pub shared: u64,
+    /// Whether the key was on the list of pinned files.
+    pub was_listed: bool,
+}
+
+/// Why a data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum HoldingsError {
+    /// The directory has no records.
+    #[error("{path} is no data directory of a node: it has no records", path = .path.display())]
+    NoRecords {
+        /// Path of the directory.
+        path: PathBuf,
+    },
+    /// A running node uses the directory.
+    #[error("a node runs with {path}; stop it and try again", path = .path.display())]
+    Running {
+        /// Path of the directory.
+        path: PathBuf,
+    },
+    /// The directory cannot be opened.
+    #[error(transparent)]
+    Directory(SpawnError),
+    /// The store cannot be read or written.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The list of pinned files cannot be used.
+    #[error(transparent)]
+    Kept(#[from] PinError),
+}
+
+impl Holdings {
+    /// Opens and locks the data directory of a node of this network.
+    ///
+    /// # Errors
+    /// [`HoldingsError`], in particular [`HoldingsError::Running`].
+    pub fn open(data: &Path, network: &str, parameters: &Parameters) -> Result<Self, HoldingsError> {
+        let records = data.join("records.redb");
+        if !records.is_file() {
+            return Err(HoldingsError::NoRecords {
+                path: data.to_owned(),
+            });
+        }
+        let directory = DataDirectory::open(data).map_err(|error| match error {
+            SpawnError::InUse { path } => HoldingsError::Running { path },
+            other => HoldingsError::Directory(other),
+        })?;
+        let network = NetworkId::new(network, parameters);
+        Ok(Self {
+            rules: Rules::new(network, parameters),
+            kept: PinnedFiles::open(data, network)?,
+            store: Store::open(
+                RedbBackend::open(records, &RedbConfig::default())?,
+                Limits::default(),
+            )?,
+            _directory: directory,
+        })
+    }
+
+    /// Lists the node's own records as files and single records. This reads and verifies all of them, and takes about
+    /// 100 bytes of memory for each.
+    ///
+    /// # Errors
+    /// [`HoldingsError::Store`].
+    pub fn list(&self, now: UnixTime) -> Result<Listing, HoldingsError> {
+        Ok(listing(
+            &self.store.reader(),
+            &self.rules,
+            &self.kept.keys(),
+            now,
+        )?)
+    }
+
+    /// Unpins a file, a value or a mutable record and removes it from the store. If this node is among the nearest to
+    /// one of its records, it will receive that record again as a regular holder. `None` if nothing with this key is
+    /// pinned.
+    ///
+    /// # Errors
+    /// [`HoldingsError`]; some records may have been removed. Repeat the call to remove the others.
+    pub fn forget(&mut self, key: Key, now: UnixTime) -> Result<Option<Forgotten>, HoldingsError> {
+        let found = own_slots(&self.store.reader(), &self.rules, &self.kept.keys(), key, now)?;
+        let mut forgotten = Forgotten {
+            records: 0,
+            shared: found.shared,
+            was_listed: self.kept.remove(key)?,
+        };
+        for slot in found.slots {
+            let removed = match self.store.remove(&slot) {
+                Err(StoreError::BatchFull) => {
+                    self.store.flush()?;
+                    self.store.remove(&slot)?
+                }
+                other => other?,
+            };
+            forgotten.records += u64::from(removed);
+        }
+        self.store.flush()?;
+        Ok((forgotten != Forgotten::default()).then_some(forgotten))
+    }
+}

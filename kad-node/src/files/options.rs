@@ -1,0 +1,204 @@
+//! Options for storing, fetching and repairing files.
+
+use std::time::Duration;
+
+use kad_core::ReplicaClass;
+
+use super::{Code, DEFAULT_PARALLEL};
+use crate::PutOptions;
+
+/// Options for storing a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileOptions {
+    /// How each record is stored: time to live, quorum, and with `keep` whether this node pins the file, that is, holds
+    /// all of it and republishes it.
+    pub put: PutOptions,
+    /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
+    /// takes up to 60 KiB of memory.
+    pub parallel: usize,
+    /// Whether the file is encrypted with a new secret, which [`StoredFile::secret`](super::StoredFile::secret) returns
+    /// and the network never sees. Default false. Holders of an encrypted file learn only its number of chunks.
+    pub encrypt: bool,
+    /// How many nodes hold each chunk. Default [`ReplicaClass::Quarter`], 5 of 20. Index nodes and the chunks of short
+    /// files have all replicas.
+    pub replicas: ReplicaClass,
+    /// Parity chunks, which restore lost ones. Default [`DEFAULT_CODE`]; without a code, a chunk is lost with its last
+    /// replica. Short files, of one chunk or of fewer chunks than the code adds, have all replicas and no parity, which
+    /// would at least double their upload.
+    pub code: Option<Code>,
+}
+
+/// The default erasure code. With a quarter of the replicas, a large file takes 6.3 times its size across the network
+/// instead of 20 times, and is lost less often (`kad-sim run files`).
+pub const DEFAULT_CODE: Code = match Code::new(20, 5) {
+    Ok(code) => code,
+    Err(_) => panic!("the default code is within the limits"),
+};
+
+impl Default for FileOptions {
+    fn default() -> Self {
+        Self {
+            put: PutOptions::default(),
+            parallel: DEFAULT_PARALLEL,
+            encrypt: false,
+            replicas: ReplicaClass::Quarter,
+            code: Some(DEFAULT_CODE),
+        }
+    }
+}
+
+impl FileOptions {
+    /// Sets how each record is stored.
+    #[must_use]
+    pub fn put(mut self, put: PutOptions) -> Self {
+        self.put = put;
+        self
+    }
+
+    /// Sets the time to live.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.put.ttl = ttl;
+        self
+    }
+
+    /// Sets how many holders must acknowledge each record.
+    #[must_use]
+    pub fn quorum(mut self, quorum: usize) -> Self {
+        self.put.quorum = quorum;
+        self
+    }
+
+    /// Sets whether this node pins the file.
+    #[must_use]
+    pub fn keep(mut self, keep: bool) -> Self {
+        self.put.keep = keep;
+        self
+    }
+
+    /// Sets the number of chunks in flight.
+    #[must_use]
+    pub fn parallel(mut self, parallel: usize) -> Self {
+        self.parallel = parallel;
+        self
+    }
+
+    /// Sets whether the file is encrypted.
+    #[must_use]
+    pub fn encrypt(mut self, encrypt: bool) -> Self {
+        self.encrypt = encrypt;
+        self
+    }
+
+    /// Sets how many nodes hold each chunk.
+    #[must_use]
+    pub fn replicas(mut self, replicas: ReplicaClass) -> Self {
+        self.replicas = replicas;
+        self
+    }
+
+    /// Sets or removes the erasure code.
+    #[must_use]
+    pub fn code(mut self, code: impl Into<Option<Code>>) -> Self {
+        self.code = code.into();
+        self
+    }
+}
+
+/// Options for fetching a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FetchOptions {
+    /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
+    /// takes up to 64 KiB of memory until it is written.
+    pub parallel: usize,
+    /// The largest file to fetch, in bytes. Default `u64::MAX`. Set it for keys from untrusted sources: a tree may name
+    /// the same chunk many times, so a few records can describe an enormous file.
+    pub max_bytes: u64,
+    /// How to restore missing replicas. Default `None`: they are not counted.
+    pub repair: Option<Repair>,
+}
+
+impl Default for FetchOptions {
+    fn default() -> Self {
+        Self {
+            parallel: DEFAULT_PARALLEL,
+            max_bytes: u64::MAX,
+            repair: None,
+        }
+    }
+}
+
+impl FetchOptions {
+    /// Sets the number of chunks in flight.
+    #[must_use]
+    pub fn parallel(self, parallel: usize) -> Self {
+        Self { parallel, ..self }
+    }
+
+    /// Sets the largest file to fetch, in bytes.
+    #[must_use]
+    pub fn max_bytes(self, max_bytes: u64) -> Self {
+        Self { max_bytes, ..self }
+    }
+
+    /// Sets or removes the repair.
+    #[must_use]
+    pub fn repair(self, repair: impl Into<Option<Repair>>) -> Self {
+        Self {
+            repair: repair.into(),
+            ..self
+        }
+    }
+}
+
+/// How to repair a file while it is fetched. The nodes nearest to each record are asked whether they hold it; a record
+/// with too few replicas is stored again, restored from parity if necessary.
+///
+/// ```no_run
+/// # async fn example(node: kad_node::Node, key: kad_core::Key) -> Result<(), Box<dyn std::error::Error>> {
+/// use kad_node::files::{FetchOptions, Repair};
+///
+/// let options = FetchOptions::default().repair(Repair::default().copies(10));
+/// let fetched = node.files().get(key, tokio::io::sink(), options, |_| ()).await?;
+/// println!("{} of {} were stored again", fetched.repair.stored, fetched.repair.checked);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Repair {
+    /// Replicas below which a record with all replicas is stored again; the number shrinks with the record's replica
+    /// class and in networks of fewer nodes. Default [`DEFAULT_COPIES`].
+    pub copies: usize,
+    /// How missing replicas are stored. Their time to live may exceed that of the rest of the file.
+    pub put: PutOptions,
+}
+
+/// The default number of sufficient replicas: three quarters of the default k, as many as a put waits for. With fewer,
+/// replicas have been lost since the holders' last hourly comparison of their stores.
+pub const DEFAULT_COPIES: usize = 15;
+
+impl Default for Repair {
+    fn default() -> Self {
+        Self {
+            copies: DEFAULT_COPIES,
+            put: PutOptions::default(),
+        }
+    }
+}
+
+impl Repair {
+    /// Sets the number of sufficient replicas.
+    #[must_use]
+    pub fn copies(self, copies: usize) -> Self {
+        Self { copies, ..self }
+    }
+
+    /// Sets how missing replicas are stored.
+    #[must_use]
+    pub fn put(self, put: PutOptions) -> Self {
+        Self { put, ..self }
+    }
+}

@@ -1,0 +1,347 @@
+//! Partial files: an incomplete download next to its target, which the next attempt resumes.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, OpenOptions, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::{Bytes, BytesMut};
+use kad_core::record::immutable_key;
+use tokio::fs::File;
+use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
+use tokio::sync::Mutex;
+
+use super::encryption::Cipher;
+use super::tree::{Position, Shape};
+use super::{GetFileError, Reference};
+use crate::private::{self, sync_directory};
+
+/// The longest target name, in bytes, that the name of its partial file repeats. File systems allow names of 255 bytes.
+const MAX_NAME: usize = 200;
+
+/// Digits of the file's key in the name of a partial file, which tell two files for one target apart.
+const KEY_DIGITS: usize = 16;
+
+/// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is dropped, unless it is
+/// empty.
+#[derive(Debug)]
+pub(super) struct PartFile {
+    file: File,
+    path: PathBuf,
+    target: PathBuf,
+    is_decrypted: bool,
+}
+
+impl PartFile {
+    /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it is dropped. Only its
+    /// owner can read it if it has decrypted content, and while it is incomplete if it replaces a file, whose mode it
+    /// then gets.
+    pub(super) async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
+        let (key, is_decrypted) = (file.key, file.secret.is_some());
+        // If the target is a link, the file that it points to is replaced, not the link.
+        let target = fs::canonicalize(target).unwrap_or_else(|_| target.to_owned());
+        blocking(move || {
+            if target.is_dir() {
+                return Err(failed(&target, io::ErrorKind::IsADirectory.into()));
+            }
+            let Some(name) = target.file_name() else {
+                return Err(failed(&target, io::ErrorKind::InvalidFilename.into()));
+            };
+            let mut part = match name.len() {
+                0..=MAX_NAME => name.to_owned(),
+                _ => OsString::from("file"),
+            };
+            part.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
+            let path = directory(&target).join(part);
+            let file =
+                lock(&path, is_decrypted || target.exists()).map_err(|source| failed(&path, source))?;
+            Ok(Self {
+                file: File::from_std(file),
+                path,
+                target,
+                is_decrypted,
+            })
+        })
+        .await
+    }
+
+    /// The file to write to, positioned at its beginning.
+    pub(super) fn file(&mut self) -> &mut File {
+        &mut self.file
+    }
+
+    /// The size that the file can grow to: what it has and what is free on its disk. `None` if the system does not say.
+    pub(super) async fn room(&self) -> Option<u64> {
+        let has = self.file.metadata().await.ok()?.len();
+        let disk = nix::sys::statvfs::statvfs(directory(&self.target)).ok()?;
+        // Some file systems without a disk have no blocks at all.
+        let free =
+            (disk.blocks() > 0).then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))?;
+        Some(has.saturating_add(free))
+    }
+
+    /// The content that an earlier attempt has written, or `None` if there is none.
+    pub(super) async fn earlier(&self) -> Result<Option<PartialContent>, GetFileError> {
+        let metadata = self.file.metadata().await.map_err(GetFileError::Write)?;
+        if metadata.len() == 0 {
+            return Ok(None);
+        }
+        let file = File::open(&self.path).await.map_err(GetFileError::Write)?;
+        Ok(Some(PartialContent(Mutex::new(file))))
+    }
+
+    /// Flushes the file to disk and renames it to its target, which replaces an existing file atomically. After that it
+    /// removes the partial files that interrupted attempts left for this target under other keys. It skips this for a
+    /// new target, which has none: otherwise 100,000 files in one directory would cost 100,000 directory scans.
+    pub(super) async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
+        // This also waits for pending writes.
+        self.file.set_len(bytes).await.map_err(GetFileError::Write)?;
+        self.file.sync_all().await.map_err(GetFileError::Write)?;
+        blocking(move || {
+            let target = &self.target;
+            let replaced = fs::metadata(target).ok();
+            let is_new = replaced.is_none();
+            if let Some(replaced) = replaced.filter(|_| !self.is_decrypted) {
+                let kept = fs::set_permissions(&self.path, replaced.permissions());
+                kept.map_err(|source| failed(target, source))?;
+            }
+            fs::rename(&self.path, target)
+                .and_then(|()| {
+                    if !is_new {
+                        remove_abandoned(target);
+                    }
+                    sync_directory(directory(target))
+                })
+                .map_err(|source| failed(target, source))
+        })
+        .await
+    }
+}
+
+/// An empty partial file saves the next attempt nothing.
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        if fs::metadata(&self.path).is_ok_and(|metadata| metadata.len() == 0) {
+            // If it cannot be removed, the next attempt uses it.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+/// The content of an earlier attempt. Each chunk is verified, because a crash may leave anything in the file.
+#[derive(Debug)]
+pub(super) struct PartialContent(Mutex<File>);
+
+impl PartialContent {
+    /// The chunk as stored in the network, if all of its content is present. This never returns the last chunk of an
+    /// encrypted file, because its length is unknown.
+    pub(super) async fn chunk(&self, at: &Position, shape: Shape, cipher: Option<&Cipher>) -> Option<Bytes> {
+        let index = at.offset / shape.chunk();
+        let (offset, length) = match cipher {
+            Some(_) => (index * shape.payload(), shape.payload()),
+            None => (at.offset, at.length),
+        };
+        let mut bytes = BytesMut::zeroed(usize::try_from(length).ok()?);
+        let mut file = self.0.lock().await;
+        file.seek(io::SeekFrom::Start(offset)).await.ok()?;
+        file.read_exact(&mut bytes).await.ok()?;
+        drop(file);
+        if let Some(cipher) = cipher {
+            cipher.encrypt(index, false, bytes.len(), &mut bytes);
+        }
+        (immutable_key(shape.format().chunks(), &bytes) == at.key).then(|| bytes.freeze())
+    }
+}
+
+/// Removes the partial files of a target, except those that another command has locked. Errors are ignored.
+fn remove_abandoned(target: &Path) {
+    let Ok(entries) = fs::read_dir(directory(target)) else {
+        return;
+    };
+    for entry in entries.flatten() {
+        if is_part_of(&entry.file_name(), target)
+            && let Ok(file) = fs::File::open(entry.path())
+            && file.try_lock().is_ok()
+        {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// Whether this is the name of a partial file of the target.
+fn is_part_of(name: &OsStr, target: &Path) -> bool {
+    let target = target.file_name().unwrap_or_default().as_encoded_bytes();
+    let rest = name.as_encoded_bytes().strip_prefix(target);
+    let key = rest.and_then(|rest| rest.strip_prefix(b".")?.strip_suffix(b".part"));
+    key.is_some_and(|key| key.len() == KEY_DIGITS && key.iter().all(u8::is_ascii_hexdigit))
+}
+
+/// Opens and locks a file, and creates it if necessary.
+fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    // A link in its place could lead anywhere.
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, nix::fcntl::OFlag::O_NOFOLLOW.bits());
+    loop {
+        let file = match is_private {
+            true => private::open(&mut options, path)?,
+            false => options.open(path)?,
+        };
+        match file.try_lock() {
+            // The command that held the lock may have renamed the file in the meantime.
+            Ok(()) if is_at(&file, path) => return Ok(file),
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                return Err(io::Error::other(
+                    "another command is fetching the same file to the same path",
+                ));
+            }
+            Err(TryLockError::Error(error)) => return Err(error),
+        }
+    }
+}
+
+#[cfg(unix)]
+fn is_at(file: &fs::File, path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt as _;
+    let inode = |file: io::Result<fs::Metadata>| file.ok().map(|file| (file.dev(), file.ino()));
+    inode(file.metadata()) == inode(fs::metadata(path))
+}
+
+#[cfg(not(unix))]
+fn is_at(_: &fs::File, _: &Path) -> bool {
+    true
+}
+
+fn failed(path: &Path, source: io::Error) -> GetFileError {
+    GetFileError::Target {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+fn directory(target: &Path) -> &Path {
+    match target.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, GetFileError> + Send + 'static,
+) -> Result<T, GetFileError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done,
+        Err(stopped) => Err(GetFileError::Write(io::Error::other(stopped))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::Key;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    const KEY: Key = Key::from_bytes([7; 32]);
+
+    fn names(directory: &Path) -> Vec<OsString> {
+        let entries = fs::read_dir(directory).unwrap();
+        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
+        names.sort();
+        names
+    }
+
+    async fn write(part: &mut PartFile, content: &[u8]) {
+        part.file().write_all(content).await.unwrap();
+        part.file().flush().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_complete_file_replaces_its_target_and_leaves_no_other_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("film");
+        fs::write(&target, "old").unwrap();
+        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
+        write(&mut part, b"new").await;
+        assert_eq!(fs::read(&target).unwrap(), b"old");
+        assert_eq!(names(directory.path()), ["film", "film.0707070707070707.part"]);
+        part.finish(3).await.unwrap();
+        assert_eq!(fs::read(&target).unwrap(), b"new");
+        assert_eq!(names(directory.path()), ["film"]);
+    }
+
+    #[tokio::test]
+    async fn the_next_attempt_finds_the_partial_file_unless_it_was_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("film");
+        let part = PartFile::open(&target, &KEY.into()).await.unwrap();
+        assert!(part.earlier().await.unwrap().is_none());
+        drop(part);
+        assert!(names(directory.path()).is_empty());
+
+        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
+        write(&mut part, b"half, and too much").await;
+        let error = PartFile::open(&target, &KEY.into()).await.unwrap_err();
+        assert!(error.to_string().contains("another command"), "{error}");
+        drop(part);
+        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
+        assert!(part.earlier().await.unwrap().is_some());
+        write(&mut part, b"half").await;
+        part.finish(4).await.unwrap();
+        assert_eq!(fs::read(&target).unwrap(), b"half");
+        assert_eq!(names(directory.path()), ["film"]);
+    }
+
+    #[tokio::test]
+    async fn a_complete_file_removes_partial_files_of_the_same_target_unless_they_are_locked() {
+        let directory = tempfile::tempdir().unwrap();
+        let target = directory.path().join("film");
+        fs::write(&target, b"yesterday").unwrap();
+        let open = async |digit: u8| {
+            let mut part = PartFile::open(&target, &Key::from_bytes([digit; 32]).into())
+                .await
+                .unwrap();
+            write(&mut part, b"half").await;
+            part
+        };
+        drop(open(1).await);
+        let other = PartFile::open(&directory.path().join("film.srt"), &KEY.into()).await;
+        let mut other = other.unwrap();
+        write(&mut other, b"half").await;
+        drop(other);
+        let in_use = open(2).await;
+        open(3).await.finish(4).await.unwrap();
+        let others = "film.srt.0707070707070707.part";
+        assert_eq!(
+            names(directory.path()),
+            ["film", "film.0202020202020202.part", others]
+        );
+        in_use.finish(4).await.unwrap();
+        assert_eq!(names(directory.path()), ["film", others]);
+    }
+
+    #[tokio::test]
+    async fn impossible_targets_are_refused_before_the_download() {
+        let directory = tempfile::tempdir().unwrap();
+        let refused = [
+            directory.path().to_owned(),
+            directory.path().join("missing/film"),
+            PathBuf::from("/"),
+            PathBuf::new(),
+        ];
+        for target in refused {
+            let error = PartFile::open(&target, &KEY.into()).await.unwrap_err();
+            assert!(matches!(error, GetFileError::Target { .. }), "{error}");
+        }
+        let long = directory.path().join("n".repeat(250));
+        PartFile::open(&long, &KEY.into())
+            .await
+            .unwrap()
+            .finish(0)
+            .await
+            .unwrap();
+        assert_eq!(names(directory.path()), ["n".repeat(250).as_str()]);
+    }
+}

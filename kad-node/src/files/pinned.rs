@@ -1,0 +1,337 @@
+//! The list of pinned files, stored next to the node's records.
+//!
+//! The records of pinned files are among the node's own, which it republishes. This list names whole files, so that the
+//! node can resume an interrupted download and fetch lost records again. It contains keys and no secrets, which pinning
+//! does not need.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use kad_core::{Key, NetworkId, UnixTime};
+use serde::{Deserialize, Serialize};
+
+use crate::private;
+
+/// The most files that a node pins. It checks them one after another, several times a day.
+pub const MAX_PINNED: usize = 4096;
+
+/// A larger list cannot be valid: the longest takes half of this.
+const MAX_BYTES: u64 = 2 << 20;
+
+const NAME: &str = "kept.json";
+const VERSION: u32 = 1;
+
+/// A pinned file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PinnedFile {
+    /// Its key.
+    pub key: Key,
+    /// When it was pinned.
+    pub since: UnixTime,
+    /// Whether all of its records were here at the last check.
+    pub is_whole: bool,
+}
+
+/// The list of pinned files in a data directory.
+#[derive(Debug)]
+pub struct PinnedFiles {
+    path: PathBuf,
+    network: NetworkId,
+    files: Vec<PinnedFile>,
+}
+
+/// Why the list cannot be used. Its file is unchanged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PinError {
+    /// The list cannot be read or written.
+    #[error("the list of pinned files {path} cannot be read or written: {source}", path = .path.display())]
+    Io {
+        /// Path of the list.
+        path: PathBuf,
+        /// Error of the operating system.
+        source: io::Error,
+    },
+    /// The file is not a valid list for this network.
+    #[error("{path} is no list of pinned files: {why}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
+    Foreign {
+        /// Path of the list.
+        path: PathBuf,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The list would have more than [`MAX_PINNED`] files.
+    #[error(
+        "{MAX_PINNED} files are the most that a node keeps, so none of them was added; remove some with 'kad-node pin rm', \
+         or use another node"
+    )]
+    Full,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Saved {
+    version: u32,
+    network: String,
+    files: Vec<SavedFile>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SavedFile {
+    key: String,
+    since: u64,
+    whole: bool,
+}
+
+impl PinnedFiles {
+    /// Reads the list of a data directory, which is empty if the file does not exist. Only the process that has locked
+    /// the directory may change the list.
+    ///
+    /// # Errors
+    /// [`PinError`], also for a list of another network or version.
+    pub fn open(data: &Path, network: NetworkId) -> Result<Self, PinError> {
+        let path = data.join(NAME);
+        let files = read(&path, network)?;
+        Ok(Self { path, network, files })
+    }
+
+    /// The files in the order in which they were added.
+    #[must_use]
+    pub fn files(&self) -> &[PinnedFile] {
+        &self.files
+    }
+
+    /// Their keys.
+    #[must_use]
+    pub fn keys(&self) -> Vec<Key> {
+        self.files.iter().map(|file| file.key).collect()
+    }
+
+    /// Adds files that are not on the list yet, and returns how many those were. The list is flushed to disk.
+    ///
+    /// # Errors
+    /// [`PinError::Full`] or [`PinError::Io`]; the list is unchanged.
+    pub fn add(&mut self, keys: impl IntoIterator<Item = Key>, since: UnixTime) -> Result<usize, PinError> {
+        let new = self.new_of(keys)?;
+        let before = self.files.len();
+        let file = |key: &Key| PinnedFile {
+            key: *key,
+            since,
+            is_whole: false,
+        };
+        self.files.extend(new.iter().map(file));
+        if !new.is_empty() {
+            let saved = self.save();
+            if saved.is_err() {
+                self.files.truncate(before);
+            }
+            saved?;
+        }
+        Ok(new.len())
+    }
+
+    /// The distinct keys that are not on the list yet, if all of them fit.
+    ///
+    /// # Errors
+    /// [`PinError::Full`].
+    pub fn new_of(&self, keys: impl IntoIterator<Item = Key>) -> Result<Vec<Key>, PinError> {
+        let mut known: BTreeSet<Key> = self.files.iter().map(|file| file.key).collect();
+        let mut new = Vec::new();
+        for key in keys {
+            if known.insert(key) {
+                new.push(key);
+            }
+            if known.len() > MAX_PINNED {
+                return Err(PinError::Full);
+            }
+        }
+        Ok(new)
+    }
+
+    /// Records whether all records of a file are here. Ignores files that are not on the list.
+    ///
+    /// # Errors
+    /// [`PinError::Io`]; the change is not on disk then.
+    pub fn note(&mut self, key: Key, is_whole: bool) -> Result<(), PinError> {
+        match self.files.iter_mut().find(|file| file.key == key) {
+            Some(file) if file.is_whole != is_whole => {
+                file.is_whole = is_whole;
+                self.save()
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a file from the list. Returns whether it was on the list.
+    ///
+    /// # Errors
+    /// [`PinError::Io`]; the list is unchanged.
+    pub fn remove(&mut self, key: Key) -> Result<bool, PinError> {
+        let Some(position) = self.files.iter().position(|file| file.key == key) else {
+            return Ok(false);
+        };
+        let file = self.files.remove(position);
+        let saved = self.save();
+        if saved.is_err() {
+            self.files.insert(position, file);
+        }
+        saved?;
+        Ok(true)
+    }
+
+    /// Writes a new file and renames it, so that a crash leaves the old or the new list.
+    fn save(&self) -> Result<(), PinError> {
+        let saved = |file: &PinnedFile| SavedFile {
+            key: file.key.to_string(),
+            since: file.since.as_secs(),
+            whole: file.is_whole,
+        };
+        let list = Saved {
+            version: VERSION,
+            network: self.network.to_string(),
+            files: self.files.iter().map(saved).collect(),
+        };
+        private::replace_json(&self.path, &list).map_err(|source| PinError::Io {
+            path: self.path.clone(),
+            source,
+        })
+    }
+}
+
+fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinError> {
+    let failed = |source| PinError::Io {
+        path: path.to_owned(),
+        source,
+    };
+    let foreign = |why: String| PinError::Foreign {
+        path: path.to_owned(),
+        why,
+    };
+    match fs::metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(failed(error)),
+        Ok(metadata) if metadata.len() > MAX_BYTES => return Err(foreign("it is too large".to_owned())),
+        Ok(_) => {}
+    }
+    let bytes = fs::read(path).map_err(failed)?;
+    let saved: Saved = serde_json::from_slice(&bytes).map_err(|error| foreign(error.to_string()))?;
+    if saved.version != VERSION {
+        return Err(foreign(format!(
+            "it has version {}, but this program reads version {VERSION}",
+            saved.version
+        )));
+    }
+    if saved.network != network.to_string() {
+        return Err(foreign("it was written for another network".to_owned()));
+    }
+    if saved.files.len() > MAX_PINNED {
+        return Err(foreign(format!("it has more than {MAX_PINNED} files")));
+    }
+    let file = |saved: SavedFile| {
+        let key = saved.key.parse();
+        Ok(PinnedFile {
+            key: key.map_err(|error: kad_core::ParseIdError| foreign(error.to_string()))?,
+            since: UnixTime::from_secs(saved.since),
+            is_whole: saved.whole,
+        })
+    };
+    saved.files.into_iter().map(file).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use kad_core::Parameters;
+
+    use super::*;
+
+    fn network(name: &str) -> NetworkId {
+        NetworkId::new(name, &Parameters::default())
+    }
+
+    fn key(number: u64) -> Key {
+        Key::from_limbs([number, 0, 0, 0])
+    }
+
+    #[test]
+    fn changes_of_the_list_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut list = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        assert!(list.files().is_empty());
+        let since = UnixTime::from_secs(7);
+        assert_eq!(list.add([key(1), key(2), key(1)], since).unwrap(), 2);
+        assert_eq!(list.add([key(1)], UnixTime::from_secs(9)).unwrap(), 0);
+        list.note(key(2), true).unwrap();
+        list.note(key(3), true).unwrap();
+        assert!(list.remove(key(1)).unwrap() && !list.remove(key(1)).unwrap());
+        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        let kept = PinnedFile {
+            key: key(2),
+            since,
+            is_whole: true,
+        };
+        assert_eq!((again.files(), list.files()), (&[kept][..], &[kept][..]));
+    }
+
+    #[test]
+    fn invalid_lists_are_refused_with_the_reason_and_left_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(NAME);
+        let mut list = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        list.add([key(1)], UnixTime::from_secs(7)).unwrap();
+        let good = fs::read_to_string(&path).unwrap();
+        let refusal = |text: &str, network: NetworkId| {
+            fs::write(&path, text).unwrap();
+            let refusal = PinnedFiles::open(dir.path(), network).unwrap_err().to_string();
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+            refusal
+        };
+        assert!(refusal(&good, network("other")).contains("another network"));
+        let newer = good.replace("\"version\": 1", "\"version\": 2");
+        assert!(refusal(&newer, network("test")).contains("version 2"));
+        assert!(refusal(&good[..40], network("test")).contains("no list"));
+        assert!(refusal(&good.replace("0001", "zz"), network("test")).contains("no list"));
+        let long = " ".repeat(MAX_BYTES as usize + 1);
+        assert!(refusal(&long, network("test")).contains("too large"));
+    }
+
+    #[test]
+    fn a_full_list_refuses_further_files_and_can_be_read_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = (0..MAX_PINNED as u64).map(|number| PinnedFile {
+            key: key(number),
+            since: UnixTime::from_secs(1),
+            is_whole: true,
+        });
+        let mut list = PinnedFiles {
+            path: dir.path().join(NAME),
+            network: network("test"),
+            files: files.collect(),
+        };
+        list.save().unwrap();
+        assert!(fs::metadata(dir.path().join(NAME)).unwrap().len() < MAX_BYTES);
+        assert!(matches!(
+            list.add([key(1), key(1 << 40)], UnixTime::from_secs(1)),
+            Err(PinError::Full)
+        ));
+        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        assert_eq!(again.files().len(), MAX_PINNED);
+        // Either all files are added or none.
+        assert!(list.remove(key(7)).unwrap());
+        let two = [key(1 << 40), key(1), key(1 << 41)];
+        assert!(matches!(list.new_of(two), Err(PinError::Full)));
+        assert!(matches!(
+            list.add(two, UnixTime::from_secs(1)),
+            Err(PinError::Full)
+        ));
+        assert_eq!(list.new_of(two[..2].iter().copied()).unwrap(), [key(1 << 40)]);
+        let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
+        assert_eq!(
+            (again.files(), again.files().len()),
+            (list.files(), MAX_PINNED - 1)
+        );
+    }
+}

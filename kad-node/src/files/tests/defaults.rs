@@ -1,0 +1,125 @@
+//! Files stored with the default options: a quarter of the replicas, and five parity chunks per 20 data chunks.
+
+use super::super::{DEFAULT_CODE, Reference};
+use super::*;
+
+const QUARTER: Content = Content::Plain(ReplicaClass::Quarter);
+
+/// Three stripes of 25 chunks per index node.
+fn plan() -> Plan {
+    Plan {
+        limits: limits(CHUNK, 80),
+        parallel: 4,
+        first_pause: Duration::ZERO,
+    }
+}
+
+async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
+    let options = FileOptions::default();
+    let stored = put::store(map, plan(), options, None, Pipe(bytes), |_| ()).await;
+    stored.unwrap()
+}
+
+async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
+    let mut sink = Vec::new();
+    let fetched = get::fetch(map, plan(), FetchOptions::default(), file, &mut sink, |_| ()).await;
+    (fetched, sink)
+}
+
+/// Numbers of chunks with a quarter of the replicas, of chunks with all replicas, and of index nodes.
+fn held(map: &Map) -> (usize, usize, usize) {
+    (
+        map.holds(QUARTER),
+        map.holds(Content::PLAIN),
+        map.holds(Content::FileIndex),
+    )
+}
+
+#[tokio::test]
+async fn a_file_of_one_chunk_has_all_replicas_and_no_parity() {
+    for length in [0, 1, CHUNK - 1, CHUNK] {
+        let (map, bytes) = (Map::default(), contents(length));
+        let stored = store(&map, &bytes).await;
+        assert_eq!((stored.chunks, stored.parity, stored.indexes), (1, 0, 0));
+        assert_eq!(held(&map), (0, 1, 0), "{length} bytes");
+        assert_eq!(stored.key, immutable_key(Content::PLAIN, &bytes));
+        assert_eq!((stored.record_bytes, stored.stored_bytes), (length, length));
+        let (fetched, sink) = fetch(&map, &stored.key.into()).await;
+        assert!(fetched.is_ok() && sink == bytes);
+    }
+
+    let map = Map::default();
+    let secret = super::super::encryption::tests::secret(1);
+    let plan = Plan {
+        limits: limits(32, 80),
+        ..plan()
+    };
+    let options = FileOptions::default().encrypt(true);
+    let stored = put::store(&map, plan, options, Some(secret), &b"one"[..], |_| ())
+        .await
+        .unwrap();
+    assert_eq!((stored.chunks, stored.parity, stored.indexes), (1, 0, 1));
+    assert_eq!(held(&map), (0, 1, 1), "encrypted");
+}
+
+#[tokio::test]
+async fn a_file_of_fewer_chunks_than_the_code_adds_has_all_replicas_and_no_parity() {
+    for chunks in 2..DEFAULT_CODE.parity().into() {
+        let (map, bytes) = (Map::default(), contents(chunks * CHUNK - 1));
+        let stored = store(&map, &bytes).await;
+        assert_eq!((stored.chunks, stored.parity, stored.indexes), (chunks, 0, 1));
+        assert_eq!(held(&map), (0, chunks as usize, 1));
+        let (fetched, sink) = fetch(&map, &stored.key.into()).await;
+        assert!(fetched.is_ok() && sink == bytes);
+    }
+}
+
+#[tokio::test]
+async fn larger_files_have_a_quarter_of_the_replicas_and_survive_the_loss_of_a_fifth_of_their_chunks() {
+    let (map, bytes) = (Map::default(), contents(4 * CHUNK + 1));
+    let stored = store(&map, &bytes).await;
+    assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
+    assert_eq!(held(&map), (10, 0, 1));
+
+    let (map, bytes) = (Map::default(), contents(100 * CHUNK));
+    let stored = store(&map, &bytes).await;
+    assert_eq!((stored.chunks, stored.parity, stored.indexes), (100, 25, 3));
+    assert_eq!(held(&map), (125, 0, 3));
+    let bytes_of_records: usize = map
+        .values
+        .lock()
+        .unwrap()
+        .values()
+        .map(|(_, bytes)| bytes.len())
+        .sum();
+    assert_eq!(stored.record_bytes, bytes_of_records as u64);
+
+    let (data, parity) = (DEFAULT_CODE.data() as usize, DEFAULT_CODE.parity() as usize);
+    assert_eq!((data, parity), (20, 5));
+    let stripes = bytes.chunks(data * CHUNK as usize);
+    let lost: Vec<Key> = stripes
+        .flat_map(|stripe| stripe.chunks(CHUNK as usize).step_by(4).take(parity))
+        .map(|chunk| immutable_key(QUARTER, chunk))
+        .collect();
+    assert_eq!(lost.len(), 25);
+    for key in &lost {
+        assert!(map.values.lock().unwrap().remove(key).is_some());
+    }
+    let (fetched, sink) = fetch(&map, &stored.key.into()).await;
+    assert_eq!(fetched.unwrap().restored, lost.len() as u64);
+    assert!(sink == bytes);
+
+    let sixth = immutable_key(QUARTER, bytes.chunks(CHUNK as usize).nth(1).unwrap());
+    map.values.lock().unwrap().remove(&sixth);
+    let (fetched, sink) = fetch(&map, &stored.key.into()).await;
+    assert!(matches!(
+        fetched,
+        Err(GetFileError::LostStripe {
+            stripe: 0,
+            found: 19,
+            needed: 20,
+            ..
+        })
+    ));
+    assert!(sink.is_empty());
+}

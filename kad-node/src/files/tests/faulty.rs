@@ -1,0 +1,191 @@
+//! A map with injected faults, which replaces the network in tests.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kad_core::record::{Content, immutable_key};
+use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime, Verdict};
+
+use crate::files::chunks::Chunks;
+use crate::{NodeError, PutOptions, Stored, Value};
+
+#[derive(Default)]
+pub(super) struct Map {
+    pub(super) values: Mutex<HashMap<Key, (Content, Bytes)>>,
+    pub(super) calls: Mutex<Calls>,
+    /// Number of puts that fail, by key.
+    pub(super) put_failures: Mutex<HashMap<Key, u32>>,
+    /// Number of gets that find nothing, by key.
+    pub(super) hidden: Mutex<HashMap<Key, u32>>,
+    /// Number of gets that fail because no node answers, by key.
+    pub(super) unanswered: Mutex<HashMap<Key, u32>>,
+    /// Keys with too few replicas, until they are put again.
+    pub(super) lacking: Mutex<HashSet<Key>>,
+    /// Keys of this node's own records.
+    pub(super) pinned: Mutex<HashSet<Key>>,
+    /// Number of attempts to add a key to this node's own records that fail.
+    pub(super) pin_failures: Mutex<HashMap<Key, u32>>,
+    /// The most own records, if limited.
+    pub(super) capacity: Mutex<Option<usize>>,
+    /// Keys whose operations never complete.
+    pub(super) stuck: HashSet<Key>,
+}
+
+#[derive(Default)]
+pub(super) struct Calls {
+    pub(super) in_flight: usize,
+    pub(super) most_in_flight: usize,
+    pub(super) put_in_order: Vec<Key>,
+    pub(super) gets: u64,
+}
+
+/// Counts an operation as in flight until it is dropped, complete or not.
+struct Ticket<'a>(&'a Map);
+
+impl<'a> Ticket<'a> {
+    fn new(map: &'a Map) -> Self {
+        let mut calls = map.calls.lock().unwrap();
+        calls.in_flight += 1;
+        calls.most_in_flight = calls.most_in_flight.max(calls.in_flight);
+        Self(map)
+    }
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        self.0.calls.lock().unwrap().in_flight -= 1;
+    }
+}
+
+/// Whether an operation on this key fails; counts down its remaining faults.
+fn fails(faults: &Mutex<HashMap<Key, u32>>, key: Key) -> bool {
+    let mut faults = faults.lock().unwrap();
+    let remaining = faults.entry(key).or_default();
+    let fails = *remaining > 0;
+    *remaining = remaining.saturating_sub(1);
+    fails
+}
+
+impl Map {
+    /// Yields a number of times that depends on the key, so that answers arrive out of order.
+    async fn wait(&self, key: Key) {
+        if self.stuck.contains(&key) {
+            std::future::pending::<()>().await;
+        }
+        for _ in 0..key.to_bytes()[0] % 7 {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn pin_own(&self, key: Key) -> Result<(), NodeError> {
+        if fails(&self.pin_failures, key) {
+            return Err(NodeError::NotPinned);
+        }
+        let mut pinned = self.pinned.lock().unwrap();
+        let is_full = self
+            .capacity
+            .lock()
+            .unwrap()
+            .is_some_and(|capacity| pinned.len() >= capacity);
+        if is_full && !pinned.contains(&key) {
+            return Err(NodeError::NoRoom);
+        }
+        pinned.insert(key);
+        Ok(())
+    }
+
+    pub(super) fn holds(&self, content: Content) -> usize {
+        let values = self.values.lock().unwrap();
+        values.values().filter(|value| value.0 == content).count()
+    }
+
+    pub(super) fn replace(&self, key: Key, content: Content, bytes: impl Into<Bytes>) {
+        self.values.lock().unwrap().insert(key, (content, bytes.into()));
+    }
+
+    pub(super) fn most_in_flight(&self) -> usize {
+        self.calls.lock().unwrap().most_in_flight
+    }
+}
+
+impl Chunks for Map {
+    type Address = u32;
+
+    async fn put(
+        &self,
+        content: Content,
+        value: &Bytes,
+        options: PutOptions,
+    ) -> Result<Stored<u32>, NodeError> {
+        let _ticket = Ticket::new(self);
+        let key = immutable_key(content, value);
+        self.wait(key).await;
+        if fails(&self.put_failures, key) {
+            return Err(NodeError::QuorumNotMet {
+                acknowledged: 1,
+                wanted: options.quorum,
+            });
+        }
+        self.replace(key, content, value.clone());
+        self.lacking.lock().unwrap().remove(&key);
+        self.calls.lock().unwrap().put_in_order.push(key);
+        if options.keep {
+            self.pin_own(key)?;
+        }
+        Ok(Stored {
+            key,
+            holders: Vec::new(),
+            local: true,
+            refused: 0,
+            kept: options.keep.then_some(Verdict::Stored),
+            seq: 0,
+            expires: UnixTime::from_secs(1000),
+            effort: QueryStats {
+                requests: 2,
+                ..QueryStats::default()
+            },
+            query: QueryId(0),
+        })
+    }
+
+    async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
+        let _ticket = Ticket::new(self);
+        self.calls.lock().unwrap().gets += 1;
+        self.wait(key).await;
+        if fails(&self.unanswered, key) {
+            return Err(QueryError::Unanswered.into());
+        }
+        if fails(&self.hidden, key) {
+            return Ok(None);
+        }
+        let found = self.values.lock().unwrap().get(&key).cloned();
+        Ok(found.map(|(content, bytes)| Value {
+            bytes,
+            content,
+            expires: UnixTime::from_secs(1000),
+            effort: QueryStats {
+                requests: 1,
+                ..QueryStats::default()
+            },
+        }))
+    }
+
+    async fn lacks_copies(&self, content: Content, value: &Bytes, _: usize) -> Result<bool, NodeError> {
+        let _ticket = Ticket::new(self);
+        let key = immutable_key(content, value);
+        self.wait(key).await;
+        let is_there = self.values.lock().unwrap().contains_key(&key);
+        Ok(!is_there || self.lacking.lock().unwrap().contains(&key))
+    }
+
+    async fn is_pinned(&self, key: Key) -> bool {
+        self.pinned.lock().unwrap().contains(&key)
+    }
+
+    async fn pin(&self, content: Content, value: &Bytes, _: Duration, _: UnixTime) -> Result<(), NodeError> {
+        let key = immutable_key(content, value);
+        self.pin_own(key)
+    }
+}

@@ -1,0 +1,205 @@
+//! Nodes that cannot read a file pin and repair it.
+
+use std::collections::HashSet;
+
+use super::super::encryption::tests::secret;
+use super::super::stripe::Upkeep;
+use super::super::{Code, Repair, RepairedFile, tend};
+use super::*;
+
+/// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
+fn plan() -> Plan {
+    Plan {
+        limits: limits(32, 13),
+        parallel: 4,
+        first_pause: Duration::ZERO,
+    }
+}
+
+async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> StoredFile<u32> {
+    let options = plain().encrypt(encrypted).code(code);
+    let secret = encrypted.then(|| secret(1));
+    let stored = put::store(map, plan(), options, secret, Pipe(&contents(length)), |_| ()).await;
+    stored.unwrap()
+}
+
+async fn keep(map: &Map, key: Key) -> Result<RepairedFile, GetFileError> {
+    let upkeep = Upkeep::Pin(Repair::default());
+    tend::maintain(map, plan(), key, u64::MAX, upkeep, |_| ()).await
+}
+
+fn all(map: &Map) -> HashSet<Key> {
+    map.values.lock().unwrap().keys().copied().collect()
+}
+
+#[tokio::test]
+async fn all_records_of_any_file_are_pinned_without_its_secret() {
+    let code = Code::new(4, 2).ok();
+    for (encrypted, code) in [(false, None), (true, None), (false, code), (true, code)] {
+        for length in [0, 1, 32, 33, 100, 1000] {
+            let map = Map::default();
+            let stored = store(&map, encrypted, code, length).await;
+            let mut seen = Vec::new();
+            let upkeep = Upkeep::Pin(Repair::default());
+            let kept = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |at| seen.push(at)).await;
+            let kept = kept.unwrap();
+            assert_eq!(*map.pinned.lock().unwrap(), all(&map));
+            assert_eq!(
+                (kept.chunks, kept.parity, kept.indexes),
+                (stored.chunks, stored.parity, stored.indexes)
+            );
+            let records = stored.chunks + stored.parity + stored.indexes;
+            let repair = kept.repair;
+            assert_eq!(
+                (repair.checked, repair.kept, repair.stored, repair.failed),
+                (records, records, 0, 0)
+            );
+            let last: &Progress = seen.last().unwrap();
+            assert_eq!(
+                (last.bytes, last.total, last.chunks),
+                (kept.bytes, Some(kept.bytes), kept.chunks)
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn pinning_a_file_restores_its_missing_chunks_and_replicas() {
+    let map = Map::default();
+    let stored = store(&map, true, Code::new(4, 2).ok(), 28 * 8).await;
+    let whole = all(&map);
+    let chunks: Vec<Key> = {
+        let values = map.values.lock().unwrap();
+        let plain = values
+            .iter()
+            .filter(|(_, (content, _))| *content == Content::PLAIN);
+        plain.map(|(key, _)| *key).collect()
+    };
+    map.values.lock().unwrap().remove(&chunks[0]);
+    map.lacking.lock().unwrap().extend([chunks[1], stored.key]);
+    let kept = keep(&map, stored.key).await.unwrap();
+    assert_eq!((kept.repair.stored, kept.repair.failed), (3, 0));
+    assert_eq!(
+        (all(&map), map.pinned.lock().unwrap().clone()),
+        (whole.clone(), whole)
+    );
+    assert!(map.lacking.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn repeated_pinning_fetches_only_the_records_that_failed_before() {
+    let map = Map::default();
+    let stored = store(&map, true, None, 1000).await;
+    let missing: Vec<Key> = {
+        let values = map.values.lock().unwrap();
+        let plain = values
+            .iter()
+            .filter(|(_, (content, _))| *content == Content::PLAIN);
+        plain.map(|(key, _)| *key).take(3).collect()
+    };
+    map.pin_failures
+        .lock()
+        .unwrap()
+        .extend(missing.iter().map(|key| (*key, 1)));
+    assert_eq!(keep(&map, stored.key).await.unwrap().repair.failed, 3);
+    map.calls.lock().unwrap().gets = 0;
+    let kept = keep(&map, stored.key).await.unwrap();
+    assert_eq!((kept.repair.kept, kept.repair.failed), (3, 0));
+    // Index nodes are always fetched, because they name the other records.
+    assert_eq!(map.calls.lock().unwrap().gets, kept.indexes + 3);
+    map.calls.lock().unwrap().gets = 0;
+    assert_eq!(keep(&map, stored.key).await.unwrap().repair.kept, 0);
+    assert_eq!(map.calls.lock().unwrap().gets, kept.indexes);
+}
+
+#[tokio::test]
+async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
+    let map = Map::default();
+    let stored = store(&map, true, Code::new(4, 2).ok(), 500).await;
+    let whole = all(&map);
+    let lost = *whole
+        .iter()
+        .find(|key| **key != stored.key && is_chunk(&map, key))
+        .unwrap();
+    map.values.lock().unwrap().remove(&lost);
+    let upkeep = Upkeep::Repair(Repair::default());
+    let repaired = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |_| ())
+        .await
+        .unwrap();
+    assert_eq!(
+        (
+            repaired.repair.stored,
+            repaired.repair.kept,
+            repaired.repair.failed
+        ),
+        (1, 0, 0)
+    );
+    assert_eq!(
+        repaired.repair.checked,
+        stored.chunks + stored.parity + stored.indexes
+    );
+    assert!(all(&map) == whole && map.pinned.lock().unwrap().is_empty());
+}
+
+fn is_chunk(map: &Map, key: &Key) -> bool {
+    map.values.lock().unwrap()[key].0 == Content::PLAIN
+}
+
+#[tokio::test]
+async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pinned() {
+    let map = Map::default();
+    for length in [20, 500] {
+        let stored = store(&map, false, None, length).await;
+        let upkeep = Upkeep::Pin(Repair::default());
+        let error = tend::maintain(&map, plan(), stored.key, length - 1, upkeep, |_| ())
+            .await
+            .unwrap_err();
+        assert!(matches!(error, GetFileError::TooLarge { .. }), "{error}");
+        assert!(map.pinned.lock().unwrap().is_empty());
+    }
+    let error = keep(&map, Key::default()).await.unwrap_err();
+    assert!(matches!(error, GetFileError::NotFound { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
+    let map = Map::default();
+    let stored = store(&map, false, None, 32 * 200).await;
+    *map.capacity.lock().unwrap() = Some(20);
+    map.calls.lock().unwrap().gets = 0;
+    for tries in 1..4 {
+        let error = keep(&map, stored.key).await.unwrap_err();
+        assert!(
+            matches!(error, GetFileError::NoRoom { key } if key == stored.key),
+            "{error}"
+        );
+        assert_eq!(map.pinned.lock().unwrap().len(), 20);
+        let gets = map.calls.lock().unwrap().gets;
+        assert!(
+            gets < 60 + 40 * (tries - 1),
+            "{gets} of 200 were fetched in {tries} tries"
+        );
+    }
+    *map.capacity.lock().unwrap() = None;
+    assert_eq!(keep(&map, stored.key).await.unwrap().repair.failed, 0);
+    assert_eq!(*map.pinned.lock().unwrap(), all(&map));
+}
+
+#[tokio::test]
+async fn records_that_are_stored_but_not_pinned_count_as_failed() {
+    let map = Map::default();
+    let stored = store(&map, false, None, 100).await;
+    let lacking: Vec<Key> = all(&map).into_iter().collect();
+    map.lacking.lock().unwrap().extend(lacking.iter().copied());
+    // In every attempt.
+    map.pin_failures
+        .lock()
+        .unwrap()
+        .extend(lacking.iter().map(|key| (*key, ATTEMPTS)));
+    let repair = keep(&map, stored.key).await.unwrap().repair;
+    assert_eq!(
+        (repair.checked, repair.kept, repair.failed),
+        (lacking.len() as u64, 0, lacking.len() as u64)
+    );
+    assert!(map.pinned.lock().unwrap().is_empty());
+}

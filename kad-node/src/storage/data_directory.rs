@@ -1,0 +1,46 @@
+//! The data directory of a node, locked while it is in use.
+
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+
+use crate::error::SpawnError;
+use crate::private;
+
+/// A directory that belongs to one node for as long as this lives.
+pub(crate) struct DataDirectory {
+    path: PathBuf,
+    _lock: File,
+}
+
+impl DataDirectory {
+    pub(crate) fn open(path: &Path) -> Result<Self, SpawnError> {
+        let failed = |source| SpawnError::Data {
+            path: path.to_owned(),
+            source,
+        };
+        private::make_directory(path).map_err(failed)?;
+        if private::is_exposed(path) {
+            tracing::warn!(
+                "other users of this machine can see the names of files in {0}; 'chmod 700 {0}' keeps them out",
+                path.display()
+            );
+        }
+        let mut options = File::options();
+        options.create(true).truncate(false).write(true);
+        let lock = private::open(&mut options, &path.join("lock")).map_err(failed)?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self {
+                path: path.to_owned(),
+                _lock: lock,
+            }),
+            Err(TryLockError::WouldBlock) => Err(SpawnError::InUse {
+                path: path.to_owned(),
+            }),
+            Err(TryLockError::Error(source)) => Err(failed(source)),
+        }
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+}

@@ -1,0 +1,329 @@
+//! The records that this node refuses: those on its deny-list, and those that the application's validator rejects.
+//!
+//! Both are applied to incoming records in the task that has verified them: to the records of STORE requests, of
+//! responses to FIND_VALUE and FETCH, and to puts of the application. Refused records never reach the core. Peers only
+//! get [`RecordError::Denied`].
+//!
+//! ```text
+//!   STORE ──► verified ─┐                  ┌─ no ──► the peer gets: denied
+//!   answers ► verified ─┼► list, Validator ┼─ no ──► removed
+//!   put ─────────────────┘                 └─ yes ─► the core ─► the store's thread: list, Validator::choose
+//! ```
+
+use std::collections::hash_map::Entry;
+use std::collections::{HashMap, VecDeque};
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+
+use kad_core::record::precedence;
+use kad_core::{
+    Found, Key, NodeId, PublicKey, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply,
+    UnixTime,
+};
+
+use crate::DenyList;
+
+/// Refused records that repair does not fetch again, although peers offer them. When the list is full, the oldest is
+/// dropped, and may be fetched and refused once more.
+const MAX_UNWANTED: usize = 4096;
+
+/// Records refused for their content stay refused.
+const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
+
+/// Decides which records a node accepts, registered with [`Builder::validator`](crate::Builder::validator).
+///
+/// It is called for every incoming record, from several tasks in parallel, so it should take microseconds and must not
+/// block. The node neither stores a refused record nor returns it to the application; other nodes are not affected.
+/// Records that were stored before stay until they expire.
+///
+/// # Panics
+/// A panic counts as a refusal, unless the program is built to abort. The log reports only the first one, the panic
+/// hook all of them. The node continues to call the validator, so a mutex poisoned by the panic causes the refusal of
+/// all further records.
+///
+/// ```
+/// use kad_node::{MutableOptions, Node, Refusal, Validator};
+/// use kad_core::Record;
+///
+/// /// Records under the salt `port` hold a port number, and nothing else.
+/// struct Ports;
+///
+/// impl Validator for Ports {
+///     fn admit(&self, record: &Record) -> Result<(), Refusal> {
+///         match record.salt() {
+///             b"port" if !record.is_tombstone() && record.value().len() != 2 => {
+///                 Err(Refusal::new("a port has two bytes"))
+///             }
+///             _ => Ok(()),
+///         }
+///     }
+/// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let node = Node::builder().listen("127.0.0.1:0".parse()?).validator(Ports).spawn().await?;
+/// let mut options = MutableOptions::default();
+/// options.seq = Some(1);
+/// let put = node.put_mutable(node.keypair(), b"port", "eighty", options).await;
+/// assert!(put.is_err_and(|error| error.to_string().contains("two bytes")));
+/// # node.shutdown().await?;
+/// # Ok(())
+/// # }
+/// ```
+pub trait Validator: Send + Sync + 'static {
+    /// Whether to accept a record, be it to store it for others, to return it to the application, or to publish it. The
+    /// record has been verified. The default accepts all.
+    ///
+    /// # Errors
+    /// The reason for the refusal, which the application gets for its own puts, but peers do not.
+    fn admit(&self, record: &Record) -> Result<(), Refusal> {
+        let _ = record;
+        Ok(())
+    }
+
+    /// Whether a newer version may replace `held`, which this node stores for others or has pinned. Not called for puts
+    /// of the application itself. The default accepts.
+    ///
+    /// Refusing deviates from the network's order of versions: nodes with other validators keep other versions, readers
+    /// may get either, and the older version spreads again from this node. So refuse only by rules that all nodes of a
+    /// network share, such as "a final record stays". The refused version is not fetched again before `held` expires.
+    fn choose(&self, held: &Record, new: &Record) -> bool {
+        let _ = (held, new);
+        true
+    }
+}
+
+/// The reason why a [`Validator`] refused a record, as a sentence for the user.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Refusal(String);
+
+impl Refusal {
+    /// Creates a refusal with this reason.
+    #[must_use]
+    pub fn new(reason: impl Into<String>) -> Self {
+        Self(reason.into())
+    }
+}
+
+/// An optional validator.
+#[derive(Clone, Default)]
+pub(crate) struct Registered(pub(crate) Option<Arc<dyn Validator>>);
+
+impl fmt::Debug for Registered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "Some" } else { "None" })
+    }
+}
+
+/// The deny-list and the validator, shared by the node's tasks and the store's thread.
+pub(crate) struct Policy {
+    rules: Rules,
+    validator: Registered,
+    denied: RwLock<Arc<DenyList>>,
+    unwanted: Mutex<Unwanted>,
+    /// Whether a panic of the validator was logged.
+    has_panicked: AtomicBool,
+}
+
+impl Policy {
+    pub(crate) fn new(rules: Rules, validator: Registered, denied: DenyList) -> Self {
+        Self {
+            rules,
+            validator,
+            denied: RwLock::new(Arc::new(denied)),
+            unwanted: Mutex::default(),
+            has_panicked: AtomicBool::new(false),
+        }
+    }
+
+    /// The current deny-list. It is replaced as a whole, so a poisoned lock is harmless.
+    pub(crate) fn denied(&self) -> Arc<DenyList> {
+        self.denied.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the deny-list. Records that were refused before may be fetched again.
+    pub(crate) fn deny(&self, list: DenyList) {
+        *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
+        *self.unwanted.lock().unwrap_or_else(PoisonError::into_inner) = Unwanted::default();
+    }
+
+    /// Checks a record against the deny-list and the validator.
+    pub(crate) fn admit(&self, record: &Record) -> Result<(), Refusal> {
+        if self.denied().has(record.key(), record.as_raw()) {
+            return Err(Refusal::new(
+                "the key or the publisher is on the deny-list of this node",
+            ));
+        }
+        let Some(validator) = &self.validator.0 else {
+            return Ok(());
+        };
+        self.catch_panic(|| validator.admit(record)).unwrap_or_else(|| {
+            Err(Refusal::new(
+                "the validator panicked; see the log for the location",
+            ))
+        })
+    }
+
+    /// Calls the validator; returns `None` if it panics, as a received record must end neither the verifying task nor
+    /// the store's thread.
+    fn catch_panic<T>(&self, ask: impl FnOnce() -> T) -> Option<T> {
+        // Records are immutable, and the validator is responsible for its own state.
+        let answer = catch_unwind(AssertUnwindSafe(ask)).ok();
+        if answer.is_none() && !self.has_panicked.swap(true, Ordering::Relaxed) {
+            tracing::error!(
+                "the validator panicked; the record is refused, and further panics are not logged"
+            );
+        }
+        answer
+    }
+
+    /// Removes refused records from a request before it reaches the core.
+    pub(crate) fn of_request(&self, mut request: Request) -> Request {
+        match &mut request {
+            Request::Store { entries } => {
+                for entry in entries {
+                    let record = entry.record.as_ref();
+                    if record.is_ok_and(|record| self.admit(record).is_err()) {
+                        entry.record = Err(RecordError::Denied);
+                    }
+                }
+            }
+            // No version is this high, so neither the store nor the cache of popular values returns the record.
+            Request::FindValue(ask) if self.denies_key(ask.key) => ask.min_seq = u64::MAX,
+            _ => {}
+        }
+        request
+    }
+
+    /// Removes refused records from a response before it reaches the core.
+    pub(crate) fn of_response<A>(&self, mut response: Response<A>) -> Response<A> {
+        match &mut response {
+            Response::Values { found, .. } => self.retain_admitted(found),
+            Response::Nodes { peer_record, .. }
+                if peer_record
+                    .as_ref()
+                    .is_some_and(|peer_record| self.admit(peer_record).is_err()) =>
+            {
+                *peer_record = None;
+            }
+            Response::Fetched { records } => records.retain(|record| {
+                let is_wanted = self.admit(record).is_ok();
+                if !is_wanted {
+                    self.note_unwanted(record, FOREVER);
+                }
+                is_wanted
+            }),
+            _ => {}
+        }
+        response
+    }
+
+    /// Removes denied records from a reply of the store, as purging them takes time.
+    pub(crate) fn of_reply(&self, mut reply: StoreReply, now: UnixTime) -> StoreReply {
+        let denied = self.denied();
+        match &mut reply {
+            StoreReply::Found { found, .. } => found.retain(|found| match found {
+                Found::Record(record) => !denied.has(record.key(), record.as_raw()),
+                Found::Digest { .. } => true,
+            }),
+            StoreReply::Fetched { records, .. } => {
+                records.retain(|record| !denied.has(record.key(), record.as_raw()));
+            }
+            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), due.raw())),
+            // Do not fetch refused records again.
+            StoreReply::Missing(marks) => {
+                let unwanted = self.unwanted.lock().unwrap_or_else(PoisonError::into_inner);
+                marks.retain(|mark| !unwanted.has(*mark, now));
+            }
+            _ => {}
+        }
+        reply
+    }
+
+    fn retain_admitted(&self, found: &mut Vec<Found>) {
+        found.retain(|found| match found {
+            Found::Record(record) => self.admit(record).is_ok(),
+            Found::Digest { .. } => true,
+        });
+    }
+
+    /// Keeps repair from fetching a record before `until`.
+    pub(crate) fn note_unwanted(&self, record: &Record, until: UnixTime) {
+        let mut unwanted = self.unwanted.lock().unwrap_or_else(PoisonError::into_inner);
+        unwanted.insert(record.as_raw().mark(), until);
+    }
+
+    /// Whether a received record may replace the stored one, which is read only if there is a validator.
+    ///
+    /// # Errors
+    /// If it may not, the expiry of the stored record.
+    pub(crate) fn may_replace(
+        &self,
+        held: impl FnOnce() -> Option<RawRecord>,
+        new: &Record,
+        now: UnixTime,
+    ) -> Result<(), UnixTime> {
+        let Some(validator) = &self.validator.0 else {
+            return Ok(());
+        };
+        let wins = |held: &RawRecord| precedence(new.as_raw(), held).is_gt();
+        // A stored record that is no longer valid may always be replaced.
+        let held = held()
+            .filter(wins)
+            .and_then(|held| Record::verify(held, &self.rules, now).ok());
+        match held {
+            Some(held) if self.catch_panic(|| validator.choose(&held, new)) != Some(true) => {
+                Err(held.expiry())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether there is a validator to choose between versions.
+    pub(crate) const fn chooses(&self) -> bool {
+        self.validator.0.is_some()
+    }
+
+    /// Whether the deny-list has a publisher.
+    pub(crate) fn denies_publisher(&self, publisher: &PublicKey) -> bool {
+        self.denied().has_publisher(NodeId::from_public_key(publisher))
+    }
+
+    /// Whether the deny-list has a key.
+    pub(crate) fn denies_key(&self, key: Key) -> bool {
+        self.denied().has_key(key)
+    }
+}
+
+/// Marks of refused records with the time until which they count, oldest first.
+#[derive(Default)]
+struct Unwanted {
+    marks: HashMap<u128, UnixTime>,
+    order: VecDeque<u128>,
+}
+
+impl Unwanted {
+    fn has(&self, mark: u128, now: UnixTime) -> bool {
+        self.marks.get(&mark).is_some_and(|until| now < *until)
+    }
+
+    fn insert(&mut self, mark: u128, until: UnixTime) {
+        match self.marks.entry(mark) {
+            Entry::Occupied(mut known) => *known.get_mut() = until,
+            Entry::Vacant(vacant) => {
+                vacant.insert(until);
+                self.order.push_back(mark);
+                if self.order.len() > MAX_UNWANTED
+                    && let Some(oldest) = self.order.pop_front()
+                {
+                    self.marks.remove(&oldest);
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

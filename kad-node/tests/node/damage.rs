@@ -1,0 +1,303 @@
+//! Slow, damaged and failing databases below a node. A damaged record is detected, served to no peer, and fetched again
+//! from the others.
+
+#[path = "../../../kad-store/tests/backends/observed.rs"]
+mod observed;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::mpsc::sync_channel;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use kad_core::{Config, Key, Keypair, Kind, Parameters};
+use kad_net::memory::{Conditions, Network};
+use kad_node::files::{FetchOptions, FileOptions};
+use kad_node::{DenyList, Node, PutOptions};
+use kad_store::{Backend, MemoryBackend, RedbBackend, RedbConfig, StoreError, Table};
+
+use self::observed::{Call, Observed};
+
+/// As many nodes, so that all of them hold everything.
+const K: u16 = 4;
+
+/// Requests of peers that wait for the store of a node at once.
+const MAX_PENDING: usize = 16;
+
+/// Long enough for a machine that is busy with other things.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How often nodes compare what they hold: while a test waits for it, and never during a test.
+const OFTEN: Duration = Duration::from_secs(1);
+const SELDOM: Duration = Duration::from_secs(3600);
+
+fn keypair(n: u8) -> Keypair {
+    Keypair::from_secret(&[n; 32])
+}
+
+const fn address(n: u8) -> SocketAddr {
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, n)), 4000)
+}
+
+/// The nth node, with a database.
+async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration) -> Node<SocketAddr> {
+    let parameters = Parameters {
+        k: K,
+        ..Parameters::default()
+    };
+    let mut config = Config::for_network(&parameters);
+    config.repair = repair;
+    config.tuning.max_pending_requests = MAX_PENDING;
+    let transport = network.join(keypair(n).node_id(), address(n));
+    let mut builder = Node::builder().parameters(parameters).config(config);
+    if n > 1 {
+        builder = builder.bootstrap(address(1));
+    }
+    let node = builder
+        .store(backend)
+        .spawn_with(keypair(n), transport)
+        .await
+        .unwrap();
+    if n > 1 {
+        node.joined().await.unwrap();
+    }
+    node
+}
+
+/// Three nodes whose stores are in order.
+async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
+    let mut nodes = Vec::new();
+    for n in 1..=3 {
+        nodes.push(node(network, n, MemoryBackend::default(), OFTEN).await);
+    }
+    nodes
+}
+
+/// Puts a value and waits until a node holds it.
+async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) -> Key {
+    let options = PutOptions::default().settle(true);
+    let key = nodes[0].put(value, options).await.unwrap().key;
+    until_held(&nodes[0], last, key).await;
+    key
+}
+
+/// Asks until a node says that it holds something.
+async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
+    let waiting = async { while !holds(asker, node, key).await {} };
+    tokio::time::timeout(PATIENCE, waiting)
+        .await
+        .expect("it never holds it");
+}
+
+/// Asks until a node has discarded the given number of damaged records.
+async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
+    let waiting = async { while node.stats().await.unwrap().storage.discarded < records {} };
+    tokio::time::timeout(PATIENCE, waiting)
+        .await
+        .expect("it never discards it");
+}
+
+/// Whether a node says that it holds something, as another one sees it.
+async fn holds(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
+    let holders = asker.census(key, Kind::Immutable).await.unwrap();
+    holders
+        .iter()
+        .filter_map(|holder| holder.contact.as_ref())
+        .any(|contact| contact.id == node.id())
+}
+
+/// Flips a bit in each copy of a value in a file.
+fn flip(file: &Path, value: &[u8]) {
+    let mut bytes = std::fs::read(file).unwrap();
+    let places: Vec<_> = (0..bytes.len() - value.len())
+        .filter(|&at| bytes[at..].starts_with(value))
+        .collect();
+    assert!(!places.is_empty(), "the value lies in the file as it is");
+    places.iter().for_each(|at| bytes[at + 5] ^= 1);
+    std::fs::write(file, bytes).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
+    let network = Network::new(1, Conditions::default());
+    let nodes = healthy(&network).await;
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("records.redb");
+    let open = || RedbBackend::open(&file, &RedbConfig::default()).unwrap();
+    let last = node(&network, 4, open(), SELDOM).await;
+    let value = b"as it was written";
+    let key = put(&nodes, &last, value).await;
+    last.shutdown().await.unwrap();
+    flip(&file, value);
+
+    let last = node(&network, 4, open(), SELDOM).await;
+    assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
+    until_discarded(&last, 1).await;
+    let storage = last.stats().await.unwrap().storage;
+    assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
+    last.shutdown().await.unwrap();
+
+    let last = node(&network, 4, open(), OFTEN).await;
+    until_held(&nodes[0], &last, key).await;
+    last.shutdown().await.unwrap();
+    let bytes = std::fs::read(&file).unwrap();
+    assert!(
+        bytes.windows(value.len()).any(|window| window == value),
+        "it lies in the file as it was"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
+    let network = Network::new(2, Conditions::default());
+    let nodes = healthy(&network).await;
+    let backend = Arc::new(MemoryBackend::default());
+    let last = node(&network, 4, backend.clone(), OFTEN).await;
+    let key = put(&nodes, &last, b"as it was put").await;
+    observed::damage(&backend, key);
+    assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
+    until_discarded(&last, 1).await;
+    until_held(&nodes[0], &last, key).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
+    let network = Network::new(3, Conditions::default());
+    let nodes = healthy(&network).await;
+    let panicking = Arc::new(Mutex::new(None::<Key>));
+    let before = {
+        let panicking = panicking.clone();
+        move |_: &MemoryBackend, call: Call<'_>| {
+            let key = *panicking.lock().unwrap();
+            if let (Call::Get(_, keys), Some(key)) = (call, key) {
+                let panics = keys.iter().any(|slot| slot.starts_with(&key.to_bytes()));
+                assert!(!panics, "a database of others panics");
+            }
+            Ok(())
+        }
+    };
+    let backend = Arc::default();
+    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let (key, other) = (
+        put(&nodes, &last, b"panics").await,
+        put(&nodes, &last, b"does not").await,
+    );
+    *panicking.lock().unwrap() = Some(key);
+    // Each of them would take one of the places of requests that wait for the store, if it was never answered.
+    for _ in 0..2 * MAX_PENDING {
+        assert!(!holds(&nodes[0], &last, key).await, "it cannot be read");
+    }
+    assert!(holds(&nodes[0], &last, other).await, "the others are served");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_store_has_panicked_ends_and_does_not_go_on_without_one() {
+    let network = Network::new(4, Conditions::default());
+    let nodes = healthy(&network).await;
+    let before = |_: &MemoryBackend, call: Call<'_>| {
+        assert!(!matches!(call, Call::Commit(_)), "a database of others panics");
+        Ok(())
+    };
+    let backend = Arc::default();
+    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let options = PutOptions::default().quorum(1);
+    nodes[0].put(b"value", options).await.unwrap();
+    tokio::time::timeout(PATIENCE, last.ended())
+        .await
+        .expect("whoever runs it learns that it has ended");
+}
+
+#[tokio::test]
+async fn a_node_starts_without_reading_a_record() {
+    let network = Network::new(7, Conditions::default());
+    let backend = Arc::new(MemoryBackend::default());
+    let first = node(&network, 1, backend.clone(), SELDOM).await;
+    for number in 0..20 {
+        let options = PutOptions::default().keep(true);
+        first.put(format!("value {number}"), options).await.unwrap();
+    }
+    first.shutdown().await.unwrap();
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counter = reads.clone();
+    let before = move |_: &MemoryBackend, call: Call<'_>| {
+        if matches!(call, Call::Get(Table::Bodies, _) | Call::Range(Table::Bodies)) {
+            counter.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    };
+    let network = Network::new(8, Conditions::default());
+    let again = node(&network, 1, Observed { backend, before }, SELDOM).await;
+    assert_eq!(again.stats().await.unwrap().storage.records, 20);
+    assert_eq!(reads.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
+    let network = Network::new(5, Conditions::default());
+    let nodes = healthy(&network).await;
+    let runtime = std::thread::current().id();
+    let before = move |_: &MemoryBackend, _: Call<'_>| {
+        assert_ne!(
+            std::thread::current().id(),
+            runtime,
+            "called on the thread of the runtime"
+        );
+        Ok(())
+    };
+    let backend = Arc::default();
+    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    last.deny(DenyList::default()).await.unwrap();
+    let key = put(&nodes, &last, b"value").await;
+    assert!(holds(&nodes[0], &last, key).await);
+    let (options, content) = (FileOptions::default(), vec![7; 100_000]);
+    let file = last.files().put(&content[..], options, |_| ()).await.unwrap();
+    let kept = last.files().pin(file.key, FetchOptions::default(), |_| ()).await;
+    assert_eq!(kept.unwrap().repair.failed, 0);
+    last.files().pinned(Vec::new()).await.unwrap();
+    last.shutdown().await.unwrap();
+}
+
+/// A slow disk delays requests that need it, but no answer to a PING: here 40 reads have not ended when it comes.
+#[tokio::test]
+async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
+    const READS: usize = 40;
+    let network = Network::new(6, Conditions::default());
+    let nodes = healthy(&network).await;
+    let is_slow = Arc::new(AtomicBool::new(false));
+    let (reading, reads) = sync_channel(2 * READS);
+    let (end, ended) = sync_channel::<()>(0);
+    let (slow, ended) = (is_slow.clone(), Mutex::new(ended));
+    let before = move |_: &MemoryBackend, call: Call<'_>| {
+        if matches!(call, Call::Get(Table::Entries, _)) && slow.load(Ordering::Relaxed) {
+            reading.send(()).unwrap();
+            // Until the other end is dropped.
+            let _ = ended.lock().unwrap().recv();
+        }
+        Ok::<(), StoreError>(())
+    };
+    let backend = Arc::default();
+    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let mut keys = Vec::new();
+    for number in 0..READS {
+        keys.push(put(&nodes, &last, format!("value {number}").as_bytes()).await);
+    }
+    is_slow.store(true, Ordering::Relaxed);
+    let gets: Vec<_> = keys
+        .into_iter()
+        .map(|key| {
+            tokio::spawn({
+                let last = last.clone();
+                async move { last.get(key).await }
+            })
+        })
+        .collect();
+    let waiting = tokio::task::spawn_blocking(move || reads.iter().take(READS).count());
+    assert_eq!(waiting.await.unwrap(), READS);
+    let pinged = nodes[0].ping(*last.local()).await;
+    pinged.expect("a PING is answered while all reads wait");
+    drop(end);
+    for get in gets {
+        assert!(get.await.unwrap().unwrap().is_some());
+    }
+}

@@ -1,0 +1,119 @@
+//! The examples do what they say.
+
+#![allow(clippy::print_stdout)] // They print.
+
+#[path = "../../examples/chat.rs"]
+mod chat;
+#[path = "../../examples/discovery.rs"]
+mod discovery;
+#[allow(dead_code)] // Its command line is for people and for the tests as root.
+#[path = "../../examples/public_network.rs"]
+mod public_network;
+#[path = "../../examples/sqlite.rs"]
+mod sqlite;
+#[path = "../../examples/two_nodes.rs"]
+mod two_nodes;
+
+use kad_core::Key;
+use kad_net::WireAddress as _;
+use kad_node::{Node, PutOptions};
+use kad_store::{Limits, Scan, Store};
+
+use self::sqlite::SqliteBackend;
+
+#[test]
+fn two_nodes_exchange_a_value() {
+    two_nodes::main().unwrap();
+}
+
+#[test]
+fn a_client_finds_workers_by_topic_and_calls_them() {
+    discovery::main().unwrap();
+}
+
+#[test]
+fn three_nodes_chat() {
+    chat::main().unwrap();
+}
+
+#[tokio::test]
+async fn nodes_of_one_process_know_each_other() {
+    let here = ["127.0.0.1:0"; 5].map(|place| place.parse().unwrap());
+    let nodes = public_network::start("public", &here, true).await.unwrap();
+    for node in &nodes {
+        assert_eq!(node.contacts().await.unwrap().len(), nodes.len() - 1);
+    }
+    public_network::stop(nodes).await;
+}
+
+#[test]
+fn a_backend_on_sqlite_keeps_the_rules_and_the_records_of_two_nodes() {
+    sqlite::main().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn eight_nodes_on_sqlite_have_their_records_after_a_restart() {
+    const NODES: usize = 8;
+    let folder = tempfile::tempdir().unwrap();
+    let open = |number: usize| SqliteBackend::open(folder.path().join(format!("{number}.sqlite"))).unwrap();
+    let held = |number| -> Vec<Key> {
+        let store = Store::open(open(number), Limits::default()).unwrap();
+        let (entries, _) = store.reader().entries(&Scan::all(1000)).unwrap();
+        entries.into_iter().map(|(slot, _)| slot.key).collect()
+    };
+    let start = async |number: usize, first: Option<&Node>| {
+        let builder = Node::builder()
+            .listen("127.0.0.1:0".parse().unwrap())
+            .data(folder.path().join(number.to_string()))
+            .store(open(number));
+        let builder = match first {
+            Some(first) => builder.bootstrap(first.local().address.sockets()[0]),
+            None => builder,
+        };
+        let node = builder.spawn().await.unwrap();
+        if first.is_some() {
+            node.joined().await.unwrap();
+        }
+        node
+    };
+    let mut nodes = vec![start(0, None).await];
+    for number in 1..NODES {
+        nodes.push(start(number, nodes.first()).await);
+    }
+    let mut keys = Vec::new();
+    for number in 0..40 {
+        let options = PutOptions::default().settle(true);
+        let stored = nodes[number % NODES]
+            .put(format!("value {number}"), options)
+            .await;
+        keys.push(stored.unwrap().key);
+    }
+    let ids: Vec<_> = nodes.iter().map(Node::id).collect();
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+    for number in 0..NODES {
+        let held = held(number);
+        assert!(
+            keys.iter().all(|key| held.contains(key)),
+            "node {number} holds all of them"
+        );
+    }
+    assert!(!folder.path().join("0/records.redb").exists());
+
+    let mut nodes = vec![start(0, None).await];
+    for number in 1..NODES {
+        nodes.push(start(number, nodes.first()).await);
+    }
+    assert!(
+        nodes.iter().map(Node::id).eq(ids),
+        "the identity is in the data directory"
+    );
+    for (number, key) in keys.into_iter().enumerate() {
+        let found = nodes[(number + 3) % NODES].get(key).await.unwrap();
+        assert_eq!(found.unwrap().bytes, format!("value {number}"));
+    }
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}

@@ -1,0 +1,228 @@
+//! Files in a network of real nodes on the loopback interface.
+#![allow(clippy::print_stdout, reason = "figures are told with --nocapture")]
+
+use std::collections::HashMap;
+
+use kad_core::record::immutable_key;
+use kad_core::{Content, Kind, Parameters, ReplicaClass};
+use kad_net::WireAddress;
+use kad_node::files::{Code, FetchOptions, FileOptions, GetFileError, PutFileError, Repair};
+use kad_node::{Node, PutOptions};
+
+/// Nodes of which `k` hold each record.
+async fn network(size: usize, k: u16) -> Vec<Node> {
+    let spawn = |builder: kad_node::Builder| async move {
+        let parameters = Parameters {
+            k,
+            ..Parameters::default()
+        };
+        let builder = builder
+            .parameters(parameters)
+            .listen("127.0.0.1:0".parse().unwrap());
+        builder.spawn().await.unwrap()
+    };
+    let first = spawn(Node::builder()).await;
+    let door = first.local().address.sockets()[0];
+    let mut nodes = vec![first];
+    for _ in 1..size {
+        let node = spawn(Node::builder().bootstrap(door)).await;
+        node.joined().await.unwrap();
+        nodes.push(node);
+    }
+    nodes
+}
+
+/// Bytes without a pattern, the same in every run.
+fn noise(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    blake3::Hasher::new()
+        .update(b"files")
+        .finalize_xof()
+        .fill(&mut bytes);
+    bytes
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_that_one_node_stored_comes_back_through_another() {
+    let nodes = network(8, 4).await;
+    let bytes = noise(4_000_000);
+    let options = FileOptions::default()
+        .quorum(3)
+        .replicas(ReplicaClass::All)
+        .code(None);
+    let mut reported = 0;
+    let began = std::time::Instant::now();
+    let stored = nodes[1]
+        .files()
+        .put(&bytes[..], options, |at| reported = at.bytes)
+        .await
+        .unwrap();
+    let storing = began.elapsed();
+    assert_eq!(reported, 4_000_000);
+    assert_eq!((stored.bytes, stored.chunks, stored.indexes), (4_000_000, 66, 1));
+    assert!(stored.copies_min >= 3 && stored.copies_mean >= 3.0, "{stored:?}");
+
+    let directory = tempfile::tempdir().unwrap();
+    let target = directory.path().join("copy");
+    let began = std::time::Instant::now();
+    let fetched = nodes[6]
+        .files()
+        .get_to(stored.key, &target, FetchOptions::default(), |_| ())
+        .await
+        .unwrap();
+    eprintln!(
+        "4 MB, 8 nodes: stored in {storing:?} ({} requests, {:.1} copies), fetched in {:?} ({} requests)",
+        stored.rpcs,
+        stored.copies_mean,
+        began.elapsed(),
+        fetched.rpcs
+    );
+    assert_eq!(
+        (fetched.bytes, fetched.chunks, fetched.indexes),
+        (4_000_000, 66, 1)
+    );
+    assert!(std::fs::read(&target).unwrap() == bytes);
+
+    let holders = nodes[3].census(stored.key, Kind::Immutable).await.unwrap();
+    let named: HashMap<_, _> = stored
+        .holders_of_root
+        .iter()
+        .map(|contact| (contact.id, contact))
+        .collect();
+    let held = holders.iter().filter_map(|holder| holder.contact.as_ref());
+    assert!(held.filter(|contact| named.contains_key(&contact.id)).count() >= 2);
+
+    for node in &nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
+    let nodes = network(12, 8).await;
+    let bytes = noise(300_000);
+    let options = FileOptions::default().put(PutOptions::default().settle(true));
+    // A node in server mode may hold a replica of what it stores, besides those of the others.
+    let client = Node::builder()
+        .parameters(Parameters {
+            k: 8,
+            ..Parameters::default()
+        })
+        .bootstrap(nodes[0].local().address.sockets()[0])
+        .read_only(true);
+    let client = client.spawn().await.unwrap();
+    client.joined().await.unwrap();
+    let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();
+    assert_eq!((stored.chunks, stored.parity, stored.indexes), (5, 5, 1));
+    assert_eq!((stored.copies_min, stored.holders_of_root.len()), (2, 8));
+    let index = 14 + 10 * 32;
+    let chunks = 300_000 + 5 * 61_440;
+    assert_eq!(stored.record_bytes, chunks + index);
+    assert_eq!(stored.stored_bytes, 2 * chunks + 8 * index);
+
+    for chunk in bytes.chunks(61_440) {
+        let key = immutable_key(Content::Plain(ReplicaClass::Quarter), chunk);
+        assert_eq!(nodes[5].census(key, Kind::Immutable).await.unwrap().len(), 2);
+    }
+    let mut copy = Vec::new();
+    let fetched = nodes[9]
+        .files()
+        .get(stored.key, &mut copy, FetchOptions::default(), |_| ());
+    assert_eq!(fetched.await.unwrap().restored, 0);
+    assert!(copy == bytes);
+    for node in &nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn small_values_are_files_and_what_is_not_there_is_not_found() {
+    let nodes = network(3, 20).await;
+    let value = nodes[0]
+        .put(noise(64 * 1024), PutOptions::default())
+        .await
+        .unwrap();
+    let mut sink = Vec::new();
+    let options = FetchOptions::default();
+    let fetched = nodes[2]
+        .files()
+        .get(value.key, &mut sink, options, |_| ())
+        .await
+        .unwrap();
+    assert_eq!((fetched.chunks, sink), (1, noise(64 * 1024)));
+
+    let empty = nodes[1]
+        .files()
+        .put(tokio::io::empty(), FileOptions::default(), |_| ())
+        .await
+        .unwrap();
+    let fetched = nodes[0]
+        .files()
+        .get(empty.key, tokio::io::sink(), options, |_| ());
+    assert_eq!(fetched.await.unwrap().bytes, 0);
+
+    let nowhere = kad_core::Key::from_limbs([1, 2, 3, 4]);
+    let error = nodes[0]
+        .files()
+        .get(nowhere, tokio::io::sink(), options, |_| ())
+        .await;
+    assert!(matches!(error, Err(GetFileError::NotFound { key }) if key == nowhere));
+
+    let demanding = FileOptions::default().quorum(4);
+    let error = nodes[0].files().put(&b"four copies"[..], demanding, |_| ()).await;
+    assert!(matches!(error, Err(PutFileError::Chunk { index: 0, .. })));
+    for node in &nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_its_reference() {
+    let mut nodes = network(4, 20).await;
+    let bytes = noise(2_000_000);
+    let options = FileOptions::default()
+        .encrypt(true)
+        .replicas(ReplicaClass::All)
+        .code(Code::new(8, 3).unwrap());
+    let options = options.put(PutOptions::default().settle(true));
+    let stored = nodes[0].files().put(&bytes[..], options, |_| ()).await.unwrap();
+    assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_000_000, 33, 15));
+    assert_eq!((stored.indexes, stored.copies_min), (1, 4));
+
+    // The node that comes later holds nothing until a repair runs.
+    let door = nodes[0].local().address.sockets()[0];
+    let late = Node::builder()
+        .listen("127.0.0.1:0".parse().unwrap())
+        .bootstrap(door);
+    nodes.push(late.spawn().await.unwrap());
+    nodes[4].joined().await.unwrap();
+    let repair = Repair::default().put(PutOptions::default().settle(true));
+    let options = FetchOptions::default().repair(repair);
+    let mut copy = Vec::new();
+    let fetched = nodes[1]
+        .files()
+        .get(stored.reference(), &mut copy, options, |_| ())
+        .await
+        .unwrap();
+    assert!(copy == bytes);
+    let repaired = fetched.repair;
+    assert_eq!((repaired.checked, repaired.stored, repaired.failed), (49, 49, 0));
+    let again = nodes[4]
+        .files()
+        .get(&stored.reference(), tokio::io::sink(), options, |_| ())
+        .await
+        .unwrap();
+    assert_eq!(
+        (again.repair.checked, again.repair.stored, again.restored),
+        (49, 0, 0)
+    );
+
+    let error = nodes[1]
+        .files()
+        .get(stored.key, tokio::io::sink(), options, |_| ())
+        .await;
+    assert!(matches!(error, Err(GetFileError::Sealed)));
+    for node in &nodes {
+        node.shutdown().await.unwrap();
+    }
+}

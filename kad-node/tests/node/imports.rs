@@ -1,0 +1,148 @@
+//! The source files of each crate import each other without cycles, so that each can be read after those that it uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// A path of modules below the root of the crate.
+type Module = Vec<String>;
+
+#[test]
+fn no_source_files_import_each_other_in_a_cycle() {
+    let mut cycles = Vec::new();
+    for krate in ["kad-core", "kad-net", "kad-store", "kad-node"] {
+        let source = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("..")
+            .join(krate)
+            .join("src");
+        let files = in_cycles(&source).into_iter();
+        cycles.extend(files.map(|module| format!("{krate}/src/{}", module.join("/"))));
+    }
+    assert!(
+        cycles.is_empty(),
+        "these files import each other in a cycle: {cycles:#?}"
+    );
+}
+
+#[test]
+fn nested_imports_and_paths_in_code_are_found() {
+    let code = "use crate::{a, b::{self, C as D}};\nuse super::e; // crate::comment\npub(crate) fn f() { crate::g::h() }";
+    let found: Vec<String> = imports(code).iter().map(|path| path.join("::")).collect();
+    assert_eq!(
+        found,
+        [
+            "crate::a",
+            "crate::b::self",
+            "crate::b::C",
+            "super::e",
+            "crate::g::h"
+        ]
+    );
+}
+
+/// The modules that import themselves through others. Importing a parent module is no cycle: it declares its children.
+fn in_cycles(source: &Path) -> Vec<Module> {
+    let mut files = BTreeMap::new();
+    find_files(source, source, &mut files);
+    let targets = |(module, path): (&Module, &PathBuf)| {
+        let code = fs::read_to_string(path).expect("sources are text");
+        let targets = imports(&code)
+            .into_iter()
+            .map(|path| resolve(module, path, &files));
+        let targets: BTreeSet<Module> = targets.filter(|target| !module.starts_with(target)).collect();
+        (module.clone(), targets)
+    };
+    let graph: BTreeMap<Module, BTreeSet<Module>> = files.iter().map(targets).collect();
+    let reaches_itself = |module: &&Module| {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![*module]);
+        while let Some(from) = next.pop() {
+            next.extend(graph[from].iter().filter(|target| reached.insert(*target)));
+        }
+        reached.contains(*module)
+    };
+    graph.keys().filter(reaches_itself).cloned().collect()
+}
+
+/// All modules with their files, except tests.
+fn find_files(root: &Path, folder: &Path, files: &mut BTreeMap<Module, PathBuf>) {
+    for entry in fs::read_dir(folder).expect("the crates are beside each other") {
+        let path = entry.expect("the sources can be listed").path();
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("a name");
+        if name == "tests" {
+            continue;
+        }
+        if path.is_dir() {
+            find_files(root, &path, files);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let module = path.with_extension("");
+            let module = module.strip_prefix(root).expect("it is below the root");
+            let names = module.iter().map(|name| name.to_string_lossy().into_owned());
+            let module = names.filter(|name| name != "lib" && name != "main").collect();
+            files.insert(module, path);
+        }
+    }
+}
+
+/// The file that a path leads to. Items that `lib.rs` re-exports lead to the root, which does not count.
+fn resolve(from: &Module, path: Vec<String>, files: &BTreeMap<Module, PathBuf>) -> Module {
+    let mut target = from.clone();
+    for name in path {
+        match name.as_str() {
+            "crate" => target.clear(),
+            "super" => drop(target.pop()),
+            "self" => {}
+            _ => target.push(name),
+        }
+    }
+    while !target.is_empty() && !files.contains_key(&target) {
+        target.pop();
+    }
+    target
+}
+
+/// All paths that begin with `crate`, `super` or `self`, up to the tests at the end of a file.
+fn imports(code: &str) -> Vec<Vec<String>> {
+    let code = code.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let code: String = code
+        .lines()
+        .flat_map(|line| [line.split("//").next().unwrap_or(line), "\n"])
+        .collect();
+    let mut found = Vec::new();
+    let mut rest = code.as_str();
+    while let Some(at) = rest.find("::") {
+        let is_name = |c: char| c.is_alphanumeric() || c == '_';
+        let start = rest[..at].rfind(|c| !is_name(c)).map_or(0, |before| before + 1);
+        rest = match &rest[start..at] {
+            "crate" | "super" | "self" => read_tree(&rest[start..], &[], &mut found),
+            _ => &rest[at + 2..],
+        };
+    }
+    found
+}
+
+/// Reads a path, or a tree of them in braces, and returns the text after it.
+fn read_tree<'t>(text: &'t str, prefix: &[String], found: &mut Vec<Vec<String>>) -> &'t str {
+    let (mut path, mut rest) = (prefix.to_vec(), text.trim_start());
+    loop {
+        if let Some(mut inner) = rest.strip_prefix('{') {
+            while !inner.trim_start().starts_with('}') {
+                inner = read_tree(inner, &path, found);
+                // After a name there may be `as` and another one.
+                inner = &inner[inner.find([',', '}']).expect("a closed brace")..];
+                inner = inner.strip_prefix(',').unwrap_or(inner);
+            }
+            return &inner.trim_start()[1..];
+        }
+        let end = rest
+            .find(|c: char| !c.is_alphanumeric() && c != '_')
+            .unwrap_or(rest.len());
+        path.push(rest[..end].to_owned());
+        rest = &rest[end..];
+        match rest.strip_prefix("::") {
+            Some(more) => rest = more,
+            None => break,
+        }
+    }
+    found.push(path);
+    rest
+}

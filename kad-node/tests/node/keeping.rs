@@ -1,0 +1,142 @@
+//! A node either pins a record or reports to the caller that it could not.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use kad_core::{Config, Key, Keypair, NetworkId, Parameters, Record, Rules, UnixTime};
+use kad_net::memory::{Conditions, Network};
+use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
+use kad_store::{Limits, MemoryBackend, Put, Store};
+
+const KEEP: fn() -> PutOptions = || PutOptions::default().keep(true);
+
+async fn node(network: &Network, n: u8, limits: Limits) -> Node<SocketAddr> {
+    let (keypair, address) = (
+        Keypair::from_secret(&[n; 32]),
+        SocketAddr::from(([8, 8, n, 1], 4000)),
+    );
+    let transport = network.join(keypair.node_id(), address);
+    let mut builder = Node::builder();
+    if n > 1 {
+        builder = builder.bootstrap(SocketAddr::from(([8, 8, 1, 1], 4000)));
+    }
+    let node = builder.limits(limits).spawn_with(keypair, transport);
+    let node = node.await.unwrap();
+    if n > 1 {
+        node.joined().await.unwrap();
+    }
+    node
+}
+
+/// A node limited to the given number of its own records, and another that accepts all records.
+async fn pair(own: u64) -> (Node<SocketAddr>, Node<SocketAddr>) {
+    let network = Network::new(1, Conditions::default());
+    let other = node(&network, 1, Limits::default()).await;
+    let limits = Limits {
+        max_own_records: own,
+        ..Limits::default()
+    };
+    (node(&network, 2, limits).await, other)
+}
+
+#[tokio::test]
+async fn what_others_took_and_the_own_store_had_no_room_for_is_no_success() {
+    let (node, other) = pair(1).await;
+    let owner = Keypair::from_secret(&[9; 32]);
+    let first = node.put("first", KEEP()).await.unwrap();
+    node.put("first", KEEP()).await.unwrap();
+    let full = |outcome: Result<Key, NodeError>| {
+        assert!(matches!(outcome, Err(NodeError::NoRoom)), "{outcome:?}");
+    };
+    full(node.put("second", KEEP()).await.map(|stored| stored.key));
+    let mut version = MutableOptions::default();
+    version.put = KEEP();
+    let written = node.put_mutable(&owner, b"a", "one", version).await;
+    full(written.map(|stored| stored.key));
+    let deleted = node.delete_mutable(&owner, b"b", MutableOptions::default()).await;
+    full(deleted.map(|stored| stored.key));
+    let withdrawn = node.stop_providing(&owner, first.key).await;
+    full(withdrawn.map(|stored| stored.key));
+    // The other nodes still store it, and a put without a local replica succeeds.
+    let second = node.put("second", PutOptions::default()).await.unwrap();
+    assert_eq!(second.holders.len(), 1);
+    assert_eq!(other.get(second.key).await.unwrap().unwrap().bytes, "second");
+}
+
+#[tokio::test]
+async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
+    let (node, _other) = pair(3).await;
+    let (mut kept, mut full) = (0, 0);
+    let values = (0..10).map(|number| format!("value {number}"));
+    let told = node.put_many(values, KEEP(), |one| match one.outcome {
+        Ok(_) => kept += 1,
+        Err(NodeError::NoRoom) => full += 1,
+        Err(error) => panic!("{error}"),
+    });
+    let report = told.await.unwrap();
+    assert_eq!((kept, full, report.failed), (3, 7, 7));
+    let keys = (0..5).map(|number| Key::from_limbs([number, 0, 0, 0]));
+    let mut failed = 0;
+    let owner = Keypair::from_secret(&[9; 32]);
+    let told = node.stop_providing_many(&owner, keys, |one| {
+        failed += u32::from(matches!(one.outcome, Err(NodeError::NoRoom)));
+    });
+    told.await.unwrap();
+    assert_eq!(failed, 5, "withdrawals are kept, too");
+}
+
+/// A backend with values of its node's own that end at these times, as a node has left it that wrote them an hour
+/// before.
+fn left_behind(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new(DEFAULT_NETWORK, &parameters), &parameters);
+    let backend = Arc::new(MemoryBackend::default());
+    let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
+    for &(value, expiry) in values {
+        let written = UnixTime::from_secs(expiry.as_secs() - 3600);
+        let record = Record::immutable(value.as_bytes(), expiry, &rules, written).unwrap();
+        let put = Put {
+            own: Some(Duration::from_secs(3600)),
+            ..Put::new(&record, UnixTime::from_secs(expiry.as_secs() - 1800))
+        };
+        assert!(store.put(put).unwrap().is_acknowledgement());
+    }
+    store.flush().unwrap();
+    backend
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clock_was_wrong() {
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let year = 365 * 24 * 3600;
+    // Off for a day, and for a year; and written while the clock was eleven years ahead.
+    let dates = [now - 3600, now - year, now + 11 * year].map(UnixTime::from_secs);
+    let values = ["a day", "a year", "ahead"];
+    let stored: Vec<_> = values.into_iter().zip(dates).collect();
+    let network = Network::new(1, Conditions::default());
+    let other = node(&network, 1, Limits::default()).await;
+    let keypair = Keypair::from_secret(&[2; 32]);
+    let transport = network.join(keypair.node_id(), SocketAddr::from(([8, 8, 2, 1], 4000)));
+    let mut config = Config::default();
+    // What has expired is removed, and what is due is looked for, every second.
+    config.repair = Duration::from_secs(1);
+    let keeper = Node::builder()
+        .config(config)
+        .bootstrap(SocketAddr::from(([8, 8, 1, 1], 4000)))
+        .store(left_behind(&stored))
+        .spawn_with(keypair, transport)
+        .await
+        .unwrap();
+    let published = async { while other.stats().await.unwrap().storage.records < 3 {} };
+    tokio::time::timeout(Duration::from_secs(60), published)
+        .await
+        .expect("others get what the node kept");
+    let kept = keeper.files().pinned(Vec::new()).await.unwrap();
+    assert_eq!((kept.holdings.len(), kept.damaged), (3, 0));
+    keeper.shutdown().await.unwrap();
+    for value in values {
+        let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());
+        assert_eq!(other.get(key).await.unwrap().unwrap().bytes, value);
+    }
+}

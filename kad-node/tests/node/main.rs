@@ -1,0 +1,20 @@
+//! Tests of the library through its public interface. They share one program, as each program compiles the node again.
+
+mod connecting;
+mod crawl;
+mod damage;
+mod docs;
+mod examples;
+mod files;
+mod full_table;
+mod holdings;
+mod imports;
+mod joining;
+mod keeping;
+mod many;
+mod mutable;
+mod peer_records;
+mod providers;
+mod quotas;
+mod refusals;
+mod slow_uplink;

@@ -1,0 +1,72 @@
+//! The store of a simulated node: `kad-store`'s memory backend, used as in the daemon.
+
+use kad_core::{Rules, Slot, StoreOp, StoreReply, UnixTime};
+use kad_store::{Limits, Store, answer};
+
+/// A memory store that executes the core's store operations.
+#[derive(Debug)]
+pub(crate) struct TestStore(Store);
+
+impl Default for TestStore {
+    fn default() -> Self {
+        Self(Store::in_memory(Limits::default()))
+    }
+}
+
+impl TestStore {
+    /// Records held.
+    pub(crate) fn len(&self) -> u64 {
+        self.0.usage().records
+    }
+
+    /// Whether something lies in a slot.
+    pub(crate) fn holds(&self, slot: &Slot) -> bool {
+        self.0.reader().get(slot).is_ok_and(|held| held.is_some())
+    }
+
+    /// Carries out one operation.
+    pub(crate) fn carry_out(&mut self, op: StoreOp, rules: &Rules, now: UnixTime) -> StoreReply {
+        answer::execute(&mut self.0, op, rules, now).unwrap_or(StoreReply::Failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kad_core::{Command, Config, Duration, Record};
+
+    use crate::{Growth, Links, Site, World};
+
+    const HOUR: u64 = 3600;
+
+    /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which pinned it for `kept`.
+    fn copies_left(lifetime: u64, kept: u64, after: u64) -> usize {
+        let mut world = World::new(7, Links::quick());
+        world.grow(12, Site::Private, &Arc::new(Config::default()), Growth::default());
+        let now = world.now().unix;
+        let expiry = now + Duration::from_secs(lifetime);
+        let record = Record::immutable(b"kept", expiry, world.rules(), now).expect("a small value");
+        let slot = record.slot();
+        let command = Command::Store {
+            record,
+            expected: None,
+            keep: true,
+            enough: usize::MAX,
+        };
+        let _ = world.ask(0, command);
+        world.run_for(Duration::from_secs(kept));
+        world.kill(0);
+        world.run_for(Duration::from_secs(after));
+        (1..12).filter(|&number| world.holds(number, &slot)).count()
+    }
+
+    #[test]
+    fn a_published_value_is_renewed_with_the_lifetime_that_it_was_put_with() {
+        let (week, kept) = (7 * 24 * HOUR, 8 * 24 * HOUR);
+        assert_eq!(copies_left(week, kept, week / 4), 11);
+        assert_eq!(copies_left(week, kept, week + HOUR / 4), 0);
+        assert_eq!(copies_left(600, HOUR, 200), 11);
+        assert_eq!(copies_left(600, 2 * HOUR, 900), 0);
+    }
+}
