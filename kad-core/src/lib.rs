@@ -145,6 +145,7 @@
 //! | [`record`] | what nodes store, and how it is verified: [`Record`], [`Rules`] |
 //! | [`crypto`] | hashes with domains, keys and signatures |
 //! | [`wire`] | messages as bytes (feature `wire`) |
+//! | `mainline` | a client of BitTorrent's DHT around the same state machine (feature `mainline`) |
 //! | [`contract`] | a checker for tests of drivers |
 #![no_std]
 #![forbid(unsafe_code)]
@@ -161,6 +162,8 @@ mod id;
 mod input;
 mod kademlia;
 pub mod lookup;
+#[cfg(feature = "mainline")]
+pub mod mainline;
 mod maintenance;
 mod message;
 mod network;

@@ -12,12 +12,14 @@
 //! - `session`: the paths to one peer and the application connections over them.
 //! - `sideband`: packets on the UDP port that are not QUIC, and those of connections that change their path.
 //! - `virtual_socket`: the sockets under such connections.
+//! - `krpc_socket`: the UDP port as a socket for BitTorrent's Mainline DHT.
 //!
 //! The DHT transport knows all of this only as an [`Extension`].
 
 mod congestion;
 pub(crate) mod connect;
 mod endpoint;
+pub(crate) mod krpc_socket;
 pub(crate) mod reachability;
 pub(crate) mod session;
 pub(crate) mod sideband;

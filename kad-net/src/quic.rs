@@ -59,6 +59,7 @@ pub use self::error::{BindError, QuicError};
 pub use self::state::QuicReply;
 pub use self::tls::NetworkSecret;
 pub use crate::peer::connect::AddressHints;
+pub use crate::peer::krpc_socket::KrpcSocket;
 pub use crate::peer::reachability::{NetworkReport, Reach, ReachConfig};
 pub use crate::peer::session::connection::Connection;
 pub use crate::peer::session::connection::error::{ConnectError, ConnectionError, DatagramError};
@@ -324,6 +325,12 @@ impl QuicTransport {
     /// undone.
     pub fn silence(&self) {
         self.state.sockets.silence();
+    }
+
+    /// Shares the UDP port with a client of BitTorrent's Mainline DHT. `None` after the first call.
+    #[must_use]
+    pub fn krpc_socket(&self) -> Option<KrpcSocket> {
+        KrpcSocket::open(&self.peers.sideband)
     }
 
     /// The reachability of this node.

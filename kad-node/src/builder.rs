@@ -1,6 +1,7 @@
 //! Configures, assembles and stops a node.
 
 mod assemble;
+mod mainline;
 mod scope;
 mod shutdown;
 mod sockets;
@@ -21,6 +22,7 @@ use kad_store::store::Judge;
 use kad_store::{Backend, Limits};
 
 pub(crate) use self::assemble::Assembly;
+use self::mainline::MainlineSettings;
 use self::scope::automatic_scope;
 use self::sockets::{Silence, Sockets, notifier};
 use crate::connectivity::join::PROOF_WITHIN;
@@ -70,6 +72,7 @@ pub struct Builder {
     table: TableMode,
     port_mapping: bool,
     mdns: Mdns,
+    mainline: MainlineSettings,
     /// How long a node waits for a proof of its reachability before it joins.
     pub(crate) proof_within: Duration,
 }
@@ -100,6 +103,7 @@ impl Default for Builder {
             table: TableMode::default(),
             port_mapping: true,
             mdns: Mdns::default(),
+            mainline: MainlineSettings::default(),
             proof_within: PROOF_WITHIN,
         }
     }
@@ -307,6 +311,33 @@ impl Builder {
         self
     }
 
+    /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to announce this node
+    /// there. Default false: firewalls of offices take this traffic for file sharing, and all that know the name of a
+    /// network without a secret learn the addresses of its members. `docs/mainline.md` has the details.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline(mut self, mainline: bool) -> Self {
+        self.mainline.announces = mainline;
+        self
+    }
+
+    /// Adds a bootstrap node by its public key: a server with [`mainline`](Self::mainline) on, whose signed peer record
+    /// is read from the Mainline DHT. This alone announces nothing there.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline_bootstrap(mut self, key: kad_core::PublicKey) -> Self {
+        self.mainline.operators.push(key);
+        self
+    }
+
+    /// Adds a node of the Mainline DHT to ask first, in place of the public entry points such as `dht.libtorrent.org`.
+    #[cfg(feature = "mainline")]
+    #[must_use]
+    pub fn mainline_entry(mut self, entry_point: impl Into<Peer>) -> Self {
+        self.mainline.entry_points.push(entry_point.into());
+        self
+    }
+
     /// Starts a node with the QUIC transport, and returns while it joins the network. Queries wait for the first
     /// contact, and [`Node::joined`] until the nearest nodes know this one.
     ///
@@ -338,12 +369,13 @@ impl Builder {
             false => self.listen.clone(),
         };
         let network = NetworkId::new(&self.network, &self.parameters);
+        let entry_points = self.mainline.entry_points();
         let scope = self
             .scope
-            .unwrap_or_else(|| automatic_scope(&listen, &self.peers));
+            .unwrap_or_else(|| automatic_scope(&listen, &self.peers, &entry_points));
         self.scope = Some(scope);
         let quic = QuicConfig {
-            secret: self.network_secret.take(),
+            secret: self.network_secret.clone(),
             limits: self.quic.clone(),
             reach: self.reaching(
                 scope,
@@ -442,7 +474,8 @@ impl Builder {
             scope,
             reachability,
             relay: (self.reach && self.relay).then(RelayConfig::default),
-            alone: self.peers.is_empty() && !has_contacts,
+            // With the Mainline DHT, a node is the first only after it has found no other there.
+            alone: self.peers.is_empty() && !has_contacts && self.mainline.entry_points().is_empty(),
             quiet: !self.reach,
             ..ReachConfig::default()
         }

@@ -2,6 +2,7 @@
 //! [`Failure`].
 
 mod arguments;
+mod bootstrap;
 mod client;
 mod config;
 mod connect;

@@ -3,6 +3,8 @@
 pub(crate) mod interfaces;
 pub(crate) mod join;
 pub(crate) mod local_network;
+#[cfg(feature = "mainline")]
+pub(crate) mod mainline;
 #[cfg(feature = "mdns")]
 mod mdns;
 pub(crate) mod peer_record;

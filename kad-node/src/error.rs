@@ -150,12 +150,25 @@ pub enum NodeError {
 pub enum JoinError {
     /// No other node is known.
     #[error(
-        "no bootstrap node is known, and none was heard in this network: give one with --bootstrap HOST:PORT"
+        "no bootstrap node is known, and none was heard in this network; give one with --bootstrap HOST:PORT, or find \
+         members through BitTorrent's DHT with --mainline"
     )]
     NoBootstrapNodes,
     /// No known node could be used; one sentence for each.
     #[error("{}", together(.0))]
     Unreachable(Vec<String>),
+    /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot be resolved.
+    #[error(
+        "the Mainline DHT does not answer ({0}); check that this network allows outgoing UDP and that its DNS is not \
+         filtered, or give a node of that DHT with --mainline-entry IP:PORT, or a member with --bootstrap HOST:PORT"
+    )]
+    MainlineUnreachable(String),
+    /// The Mainline DHT has answered, but no member was reached within 30 seconds.
+    #[error(
+        "no member was reached through the Mainline DHT; check that one runs with --mainline and the same network name \
+         and secret, or give one with --bootstrap HOST:PORT"
+    )]
+    NoMemberFound,
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
     Stopped,

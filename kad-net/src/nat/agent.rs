@@ -117,6 +117,8 @@ pub enum Event {
         /// Whether this node had sent nothing to that host for at least ten minutes before.
         is_unsolicited: bool,
     },
+    /// The node has found no other member, so it is the first of its network.
+    Alone,
     /// A path has fallen silent, perhaps because the address of this node has changed: relays need a refresh.
     PathSuspected,
     /// The time returned by [`Agent::poll_timeout`] has come.
@@ -295,6 +297,7 @@ impl Agent {
             Event::Called { from, is_unsolicited } => {
                 self.check(now, reachability::Event::Called { from, is_unsolicited }, out);
             }
+            Event::Alone => self.check(now, reachability::Event::Alone, out),
             Event::PathSuspected => self.refresh_now(now),
             Event::ClientGone { .. } => {}
             Event::Timeout => self.on_timeout(now, out),

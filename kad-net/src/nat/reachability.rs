@@ -132,6 +132,7 @@ impl Reachability {
             } => self.on_probe(now, from, nonce, is_unsolicited, out),
             Event::Called { from, is_unsolicited } => self.on_call(now, from, is_unsolicited, out),
             Event::Dialled { to } => self.on_dialled(to, out),
+            Event::Alone => self.presumed = true,
             Event::FamilyChanged(family) => {
                 self.forget(|address| Family::of(address.ip()) == family, out);
             }

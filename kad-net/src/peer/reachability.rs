@@ -44,6 +44,8 @@ pub struct Reach {
     eager: AtomicBool,
     /// Whether this node is in a private network, as far as it knows.
     private: AtomicBool,
+    /// Set by `presume_reachable`, until the service has seen it.
+    alone: AtomicBool,
     sessions: Sessions,
 }
 
@@ -56,6 +58,7 @@ impl Reach {
             eager: AtomicBool::new(false),
             // Until the service knows more.
             private: AtomicBool::new(true),
+            alone: AtomicBool::new(false),
             sessions: Sessions::new(),
         }
     }
@@ -81,6 +84,13 @@ impl Reach {
             network.lan = lan;
             network.changes += 1;
         });
+    }
+
+    /// Makes this node the first of its network, as [`ReachConfig::alone`] does at the start: it is a server until
+    /// checks show that it is unreachable, or its network changes. Has no effect with a fixed role.
+    pub fn presume_reachable(&self) {
+        self.alone.store(true, Ordering::Relaxed);
+        self.news.notify_one();
     }
 
     /// A pooled connection has ended.

@@ -5,10 +5,11 @@
 //!   UDP ─► DemuxSocket ─► received ─┬─ QUIC, by its connection id ─► an inbox, or the DHT transport
 //!                                   ├─ RELAY ─► a route of this node, or one packet to the other end
 //!                                   ├─ PUNCH ─► the hole-punching task
-//!                                   └─ PROBE ─► the reachability service
+//!                                   ├─ PROBE ─► the reachability service
+//!                                   └─ KRPC ──► a client of the Mainline DHT, if there is one
 //! ```
 //!
-//! These packets have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000, section 17.2) and which these
+//! RELAY, PUNCH and PROBE have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000, section 17.2) and which these
 //! endpoints do not grease. A RELAY packet causes at most one other packet, and the others none. No packet creates
 //! state; unexpected ones are counted and dropped.
 //!
@@ -17,6 +18,7 @@
 
 mod demux;
 pub(crate) mod inboxes;
+mod krpc;
 mod packet;
 mod punches;
 pub(crate) mod routes;
@@ -35,6 +37,7 @@ pub(crate) use self::packet::{Packet, PunchKey, Side};
 pub(crate) use self::punches::{Heard, Punches};
 
 use self::inboxes::Inboxes;
+use self::krpc::{MAX_KRPC_QUEUED, is_krpc};
 use self::packet::{FIXED_BIT, MAX_PACKET};
 use self::punches::PendingPunches;
 use self::routes::{Relayed, Route};
@@ -84,6 +87,7 @@ pub(crate) struct Sideband {
     probes: Mutex<Option<mpsc::Receiver<Probed>>>,
     called: mpsc::Sender<Called>,
     calls: Mutex<Option<mpsc::Receiver<Called>>>,
+    krpc: OnceLock<mpsc::Sender<(SocketAddr, Vec<u8>)>>,
     #[cfg(test)]
     pub(crate) between: test_nat::TestNat,
 }
@@ -106,6 +110,7 @@ impl Sideband {
             probes: Mutex::new(Some(probes)),
             called,
             calls: Mutex::new(Some(calls)),
+            krpc: OnceLock::new(),
             #[cfg(test)]
             between: test_nat::TestNat::default(),
         }
@@ -142,6 +147,12 @@ impl Sideband {
         demux::extract(batch, meta.stride, |datagram| {
             if datagram[0] & FIXED_BIT == 0 {
                 self.take(from, datagram);
+                return true;
+            }
+            if let Some(krpc) = self.krpc.get().filter(|_| is_krpc(datagram)) {
+                if krpc.try_send((canonical(from), datagram.to_vec())).is_err() {
+                    self.line.count(Count::Overflow);
+                }
                 return true;
             }
             self.inboxes.take(from, datagram, datagram.len(), meta.ecn)
@@ -255,6 +266,12 @@ impl Sideband {
         self.calls.lock().take()
     }
 
+    /// Datagrams of the Mainline DHT from now on. Only the first call returns them.
+    pub(crate) fn receive_krpc(&self) -> Option<mpsc::Receiver<(SocketAddr, Vec<u8>)>> {
+        let (sender, received) = mpsc::channel(MAX_KRPC_QUEUED);
+        self.krpc.set(sender).ok().map(|()| received)
+    }
+
     /// Reports the first packet of a handshake.
     pub(crate) fn report_handshake(&self, from: SocketAddr) {
         self.awaited.arriving(canonical(from));
@@ -326,7 +343,8 @@ impl Sideband {
         }
     }
 
-    fn transmit(&self, to: SocketAddr, bytes: &[u8]) {
+    /// Sends any datagram as [`send`](Self::send) does.
+    pub(crate) fn transmit(&self, to: SocketAddr, bytes: &[u8]) {
         let to = canonical(to);
         if self.line.is_silent() {
             self.line.count(Count::Swallowed);

@@ -169,6 +169,8 @@ impl RandomIds {
         let mut id = self.random.hash_one(self.count).to_be_bytes();
         match self.number {
             Some(number) => id[..2].copy_from_slice(&number.to_be_bytes()),
+            // After the first byte of a packet, `1:` or `2:` could be taken for a datagram of the Mainline DHT.
+            None if id[1] == b':' => return self.draw(),
             None => id[0] &= 0x7f,
         }
         id
@@ -239,5 +241,11 @@ mod tests {
             assert!(all.iter().enumerate().all(|(i, id)| !all[..i].contains(id)));
             assert!(all.iter().all(|id| (id[0] & 0x80 != 0) == number.is_some()));
         }
+    }
+
+    #[test]
+    fn no_connection_id_starts_like_a_bencoded_key() {
+        let mut ids = RandomIds::new(None);
+        assert!((0..10_000).all(|_| ids.generate_cid()[1] != b':'));
     }
 }

@@ -41,6 +41,14 @@ impl NetworkSecret {
         Self(secret)
     }
 
+    /// Bytes that only members of a network with this secret know, and that do not reveal the secret. They determine
+    /// where members meet in the Mainline DHT.
+    #[must_use]
+    pub fn rendezvous_seed(&self, network: NetworkId) -> [u8; 32] {
+        // The input is longer than that of `membership`, so the two never coincide.
+        blake3::keyed_hash(&self.0, &[b"mainline", &network.as_bytes()[..]].concat()).into()
+    }
+
     /// Proves that the node with this key has the secret.
     fn membership(&self, key: &PublicKey) -> blake3::Hash {
         blake3::keyed_hash(&self.0, key.as_bytes())

@@ -17,6 +17,8 @@ use super::sockets::{Silence, Sockets};
 use crate::clock::{Clock, unix_now};
 use crate::connectivity::join::{Joiner, Proof};
 use crate::connectivity::local_network::LocalNetwork;
+#[cfg(feature = "mainline")]
+use crate::connectivity::mainline::{Dht, Rendezvous, Search, Triggers};
 use crate::connectivity::peer_record::{PAUSE, PeerRecordPublisher};
 use crate::connectivity::role::{Reachability, RoleUpdater, first_role};
 use crate::connectivity::saved_contacts;
@@ -129,6 +131,8 @@ impl Builder {
         let engine = DriverHandle::new(orders);
         let hears = sockets.as_ref().is_some_and(|sockets| sockets.setting.hears());
         let (role_changes, has_role) = watch::channel(role);
+        #[cfg(feature = "mainline")]
+        let shared_port = sockets.as_ref().map(|sockets| sockets.transport.clone());
         let (quic, local_network) = match sockets {
             Some(sockets) => {
                 let local_network = LocalNetwork::start(
@@ -151,6 +155,36 @@ impl Builder {
             codec: Codec::new(rules, scope),
             within: self.proof_within,
         });
+        #[cfg(not(feature = "mainline"))]
+        let is_lost = None;
+        #[cfg(feature = "mainline")]
+        let is_lost = match (shared_port, self.mainline.entry_points()) {
+            (Some(transport), entry_points) if !entry_points.is_empty() => {
+                let socket = transport.krpc_socket().expect("the transport is new");
+                let file = files.as_ref().map(|files| files.path("mainline.json"));
+                let search = Search {
+                    dht: Dht::start(socket, scope, entry_points, file).map_err(SpawnError::System)?,
+                    rendezvous: Rendezvous::new(network, self.network_secret.as_ref()),
+                    announces: self.mainline.announces,
+                    operators: self.mainline.operators,
+                    keypair: self.peer_record.then(|| keypair.clone()),
+                    scope,
+                    role_choice: self.role,
+                    transport,
+                    engine: engine.downgrade(),
+                    table_state: table_states.clone(),
+                    join: state.clone(),
+                };
+                let is_lost = watch::Sender::new(false);
+                tokio::spawn(search.run(Triggers {
+                    is_lost: is_lost.subscribe(),
+                    role: has_role.clone(),
+                    moves: local_network.as_ref().and_then(LocalNetwork::moves),
+                }));
+                Some(is_lost)
+            }
+            _ => None,
+        };
         let joiner = Joiner {
             transport: transport.clone(),
             engine: engine.downgrade(),
@@ -161,6 +195,7 @@ impl Builder {
             remembered,
             state,
             proof,
+            is_lost,
         };
         if let TableMode::Full(full) = self.table {
             let walker = TableCrawler {

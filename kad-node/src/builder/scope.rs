@@ -6,8 +6,9 @@ use kad_net::wire::Scope;
 
 use crate::Peer;
 
-/// Private and loopback addresses are accepted if the node listens only there, or joins only through such nodes.
-pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer]) -> Scope {
+/// Private and loopback addresses are accepted if the node listens only there, or joins only through such nodes. A node
+/// with a public entry point of the Mainline DHT is in the internet.
+pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer], entry_points: &[Peer]) -> Scope {
     let local = |address: &SocketAddr| {
         !address.ip().is_unspecified() && kad_core::AddressGroups::of_ip(address.ip()).is_none()
     };
@@ -17,6 +18,7 @@ pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer]) -> Scope {
     };
     let everywhere = listen.iter().any(|address| !local(address));
     match (everywhere, peers.is_empty()) {
+        _ if !entry_points.iter().all(private) => Scope::Global,
         (false, _) => Scope::Any,
         (true, false) if peers.iter().all(private) => Scope::Any,
         // The first node of a network cannot know whether the network will be private.
@@ -33,6 +35,10 @@ mod tests {
     fn the_scope_follows_the_addresses() {
         let listen = |text: &str| vec![text.parse().unwrap()];
         let peers = |text: &str| vec![text.parse().unwrap()];
+        let with_entry = |entry| automatic_scope(&listen("192.168.1.2:0"), &[], &peers(entry));
+        assert_eq!(with_entry("example.org:1"), Scope::Global);
+        assert_eq!(with_entry("127.0.0.1:1"), Scope::Any);
+        let automatic_scope = |listen: &[SocketAddr], peers: &[Peer]| automatic_scope(listen, peers, &[]);
         assert_eq!(automatic_scope(&listen("127.0.0.1:0"), &[]), Scope::Any);
         assert_eq!(
             automatic_scope(&listen("192.168.1.2:0"), &peers("8.8.8.8:1")),

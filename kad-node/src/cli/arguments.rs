@@ -10,6 +10,7 @@ use kad_net::quic::{NetworkSecret, QuicAddress};
 use kad_node::{Builder, DEFAULT_NETWORK, Mdns, Node, NodeError, Peer, PutOptions, identity};
 use serde::{Deserialize, Serialize};
 
+use super::bootstrap::Bootstrap;
 use super::config::ConfigFile;
 use super::control::{self, Request};
 use super::parse::parse_duration;
@@ -37,9 +38,18 @@ pub(crate) struct NetworkArgs {
 #[derive(Debug, Clone, Default, Args)]
 #[command(next_help_heading = "Network")]
 pub(crate) struct JoinArgs {
-    /// Bootstrap node; repeat the flag for more than one [default: KAD_BOOTSTRAP, or those of the config file]
+    /// Bootstrap node, or mainline:PUBLIC_KEY of a node that runs with --mainline; repeat the flag for more than one
+    /// [default: KAD_BOOTSTRAP, or those of the config file]
     #[arg(long, value_name = "[ID@]HOST:PORT", value_delimiter = ',')]
-    bootstrap: Vec<Peer>,
+    bootstrap: Vec<Bootstrap>,
+    /// Find members through BitTorrent's Mainline DHT, without bootstrap nodes. Office firewalls take this for file
+    /// sharing, and the name of a network without a secret is enough to find and join it
+    #[arg(long)]
+    mainline: bool,
+    /// Node of the Mainline DHT to ask first; repeat the flag for more than one [default: those of the config file, or
+    /// dht.libtorrent.org and other public ones]
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    mainline_entry: Vec<Peer>,
     /// Disable mDNS discovery on the local network
     #[arg(long)]
     no_mdns: bool,
@@ -113,7 +123,7 @@ impl ClientArgs {
     pub(crate) async fn join(&self) -> Result<JoinArgs, Failure> {
         let JoinArgs { no_mdns, network, .. } = &self.join;
         let given = self.data.clone();
-        if given.is_none() && !self.join.bootstrap(&network.config()?)?.is_empty() {
+        if given.is_none() && (self.join.mainline || !self.join.bootstrap(&network.config()?)?.is_empty()) {
             return Ok(self.join.clone());
         }
         let data = match (control::named(given.as_ref()), &control::running()[..]) {
@@ -140,6 +150,7 @@ impl ClientArgs {
             bootstrap: parse_peers(&bootstrap.join(",")).map_err(Failure::usage)?,
             no_mdns: *no_mdns,
             network: joined,
+            ..JoinArgs::default()
         })
     }
 
@@ -204,7 +215,7 @@ impl NetworkArgs {
 }
 
 impl JoinArgs {
-    pub(crate) fn bootstrap(&self, file: &ConfigFile) -> Result<Vec<Peer>, Failure> {
+    pub(crate) fn bootstrap(&self, file: &ConfigFile) -> Result<Vec<Bootstrap>, Failure> {
         if !self.bootstrap.is_empty() {
             return Ok(self.bootstrap.clone());
         }
@@ -227,8 +238,28 @@ impl JoinArgs {
 
     /// A node that joins this network.
     pub(crate) fn builder(&self, file: &ConfigFile) -> Result<Builder, Failure> {
-        let peers = self.bootstrap(file)?.into_iter();
-        Ok(peers.fold(self.network.builder(file)?, Builder::bootstrap))
+        let (peers, mainline) = (self.bootstrap(file)?, self.mainline(file));
+        let has_key = peers.iter().any(|peer| matches!(peer, Bootstrap::Mainline(_)));
+        let entry_points = match self.mainline_entry.is_empty() {
+            true => &file.mainline_entry,
+            false if mainline || has_key => &self.mainline_entry,
+            false => {
+                return Err(Failure::usage(
+                    "--mainline-entry has no effect alone; add --mainline, or --bootstrap mainline:PUBLIC_KEY",
+                ));
+            }
+        };
+        let builder = self.network.builder(file)?.mainline(mainline);
+        let builder = entry_points
+            .iter()
+            .cloned()
+            .fold(builder, Builder::mainline_entry);
+        Ok(peers.into_iter().fold(builder, Bootstrap::add_to))
+    }
+
+    /// Whether members find each other through the Mainline DHT.
+    pub(crate) const fn mainline(&self, file: &ConfigFile) -> bool {
+        self.mainline || file.mainline
     }
 }
 
@@ -250,7 +281,7 @@ impl StoreArgs {
     }
 }
 
-fn parse_peers(text: &str) -> Result<Vec<Peer>, String> {
+fn parse_peers(text: &str) -> Result<Vec<Bootstrap>, String> {
     let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
     peers.map(str::parse).collect()
 }

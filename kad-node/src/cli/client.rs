@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kad_core::{Key, Keypair, NodeId, PublicKey};
-use kad_node::{Builder, Mdns, Node, RoleChoice};
+use kad_node::{Builder, Mdns, Node, Role, RoleChoice};
 
 use super::arguments::{ClientArgs, JoinArgs, NetworkArgs, PeerArgs, own_key};
 use super::progress::Progress;
@@ -68,6 +68,11 @@ where
         .peer_record(true)
         .port_mapping(file.port_mapping)
         .mdns(join.mdns(&file, Mdns::Auto));
+    // Without bootstrap nodes, this node may have to be the first server of its network.
+    let builder = match join.mainline(&file) && join.bootstrap(&file)?.is_empty() {
+        true => builder.role(RoleChoice::Auto),
+        false => builder,
+    };
     let builder = listen
         .iter()
         .fold(builder, |builder, address| builder.listen(*address));
@@ -100,13 +105,17 @@ pub(crate) async fn named_instead(node: &Node, digits: [u8; 32]) -> Option<Strin
     }
 }
 
-/// Starts a node and waits until it has joined. SIGINT, SIGTERM and SIGHUP end the wait.
+/// Starts a node and waits until it has joined, or is the first server. SIGINT, SIGTERM and SIGHUP end the wait.
 async fn join(builder: Builder) -> Result<Node, Failure> {
     let mut stop = Stop::new()?;
     let _joining = Progress::waiting("joining the network");
     let joined = async {
         let node = builder.spawn().await?;
-        node.joined().await?;
+        let mut role = node.role();
+        tokio::select! {
+            joined = node.joined() => joined?,
+            Ok(_) = role.wait_for(|role| *role == Role::Server) => {}
+        }
         Ok(node)
     };
     tokio::select! {

@@ -16,6 +16,7 @@ use kad_node::{FullTable, Peer, RoleChoice, TableMode};
 use kad_store::Limits;
 use serde::{Deserialize, Deserializer, de};
 
+use super::bootstrap::Bootstrap;
 use super::forward::spec::{Admitted, Target};
 use super::parse::parse_duration;
 use super::reply::Failure;
@@ -28,7 +29,10 @@ const MAX_BYTES: u64 = 1 << 20;
 pub(crate) struct ConfigFile {
     pub(crate) listen: Vec<SocketAddr>,
     #[serde(deserialize_with = "parsed_list")]
-    pub(crate) bootstrap: Vec<Peer>,
+    pub(crate) bootstrap: Vec<Bootstrap>,
+    pub(crate) mainline: bool,
+    #[serde(deserialize_with = "parsed_list")]
+    pub(crate) mainline_entry: Vec<Peer>,
     pub(crate) data: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
     pub(crate) network: Option<String>,
@@ -58,6 +62,8 @@ impl Default for ConfigFile {
         Self {
             listen: Vec::new(),
             bootstrap: Vec::new(),
+            mainline: false,
+            mainline_entry: Vec::new(),
             data: None,
             key: None,
             network: None,

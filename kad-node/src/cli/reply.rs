@@ -319,8 +319,9 @@ impl From<JoinError> for Failure {
     fn from(error: JoinError) -> Self {
         match &error {
             JoinError::NoBootstrapNodes => Self::usage(
-                "no bootstrap node is known; give one with --bootstrap HOST:PORT, in KAD_BOOTSTRAP or in the file of --config, or \
-                 name the directory of a node that runs here with --data DIR",
+                "no bootstrap node is known; give one with --bootstrap HOST:PORT, in KAD_BOOTSTRAP or in the file of --config, \
+                 name the directory of a node that runs here with --data DIR, or find members through BitTorrent's DHT with \
+                 --mainline",
             ),
             JoinError::Unreachable(_) => Self::usage(format!(
                 "no bootstrap node can be used ({error}); check that it runs there, that it belongs to the same network, \

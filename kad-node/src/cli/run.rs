@@ -33,6 +33,7 @@ use super::status::Running;
 #[command(
     after_help = "Examples:\n  kad-node run --listen 0.0.0.0:4000 --data /var/lib/kad-node\n  \
                   kad-node run --listen 0.0.0.0:0 --bootstrap 192.0.2.7:4000\n  \
+                  kad-node run --mainline --network NAME --data /var/lib/kad-node\n  \
                   kad-node run --config /etc/kad-node.toml --log-format json\n\n\
                   SIGINT or SIGTERM stops the node, which saves its data and hands its records over; a second signal ends it \
                   at once. SIGHUP reloads the deny list. With --json, the first line of standard output has the id, the \
@@ -124,11 +125,12 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
     let role = args.role.unwrap_or(file.role).into();
     let membership = args.join.network.membership(&file);
     let mdns = if args.mdns { Mdns::Always } else { Mdns::Auto };
+    let peer_record = file.peer_record && !args.no_peer_record;
     let mut builder = (args.join.builder(&file)?)
         .role(role)
         .table(file.table(args.table.unwrap_or(file.table)))
         .stores(!args.no_store)
-        .peer_record(file.peer_record && !args.no_peer_record)
+        .peer_record(peer_record)
         .relay(file.relay && !args.no_relay)
         .port_mapping(file.port_mapping && !args.no_port_mapping)
         .mdns(args.join.mdns(&file, mdns));
@@ -158,7 +160,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
     let mut tasks = JoinSet::new();
     let started = async {
         forward.serve(&node)?;
-        announce::announce(&node, &network, &listen);
+        announce::announce(&node, &network, &listen, peer_record && args.join.mainline(&file));
         tasks.spawn(watch_joining(node.clone()));
         tasks.spawn(reload(node.clone(), deny, hangup));
         let running = Running {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_net::nat::candidates::CandidateKind;
-use kad_node::{JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
+use kad_node::{JoinError, JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
 use serde_json::json;
 
 use super::control::{self, NodeArgs, Request};
@@ -206,6 +206,9 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<
     }
     if contacts == 0 {
         problems.push(match node.join_state() {
+            JoinState::Failed(error @ (JoinError::NoMemberFound | JoinError::MainlineUnreachable(_))) => {
+                format!("the node has no peers: {error}")
+            }
             JoinState::Failed(error) => {
                 format!("the node has no peers: {error}; check that its bootstrap nodes run, and that no firewall blocks UDP")
             }
@@ -226,7 +229,9 @@ fn why<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> Stri
     match (choice, *node.role().borrow(), verified) {
         (RoleChoice::Server | RoleChoice::Client, ..) => "by configuration".to_owned(),
         (_, Role::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
-        (_, Role::Server, None) => "peers can reach it".to_owned(),
+        (_, Role::Server, None) => {
+            "it is presumed reachable, as the first node or in a private network".to_owned()
+        }
         (_, Role::Client, _) => {
             let ports: Vec<_> = addresses(&node.local().address);
             let port = ports

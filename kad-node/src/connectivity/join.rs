@@ -14,6 +14,8 @@ use kad_net::Transport;
 use tokio::sync::watch;
 
 use self::halves::ASK_EVERY;
+#[cfg(feature = "mainline")]
+pub(crate) use self::halves::{draw, merge_with};
 use self::proof::BEGIN_WITH;
 pub(crate) use self::proof::{PROOF_WITHIN, Proof};
 use super::role::Reachability;
@@ -56,6 +58,9 @@ pub(crate) struct Joiner<T: Transport> {
     pub(crate) state: watch::Sender<JoinState>,
     /// Set if the node has to find out whether it is reachable before it joins.
     pub(crate) proof: Option<Proof<T::Address>>,
+    /// Set while joining through known nodes fails, so that members are looked for in the Mainline DHT; `None` if the
+    /// node does not use it.
+    pub(crate) is_lost: Option<watch::Sender<bool>>,
 }
 
 impl<T: Transport> Joiner<T> {
@@ -69,7 +74,7 @@ impl<T: Transport> Joiner<T> {
             let has_new_relay = new_relay(self.reachability.clone());
             match self.attempt_reporting(&mut table_state, &mut proof).await {
                 Err(JoinError::Stopped) => return,
-                Err(JoinError::NoBootstrapNodes) => {
+                Err(JoinError::NoBootstrapNodes) if self.is_lost.is_none() => {
                     if !self.wait_for_contact(&mut table_state).await {
                         return;
                     }
@@ -78,12 +83,8 @@ impl<T: Transport> Joiner<T> {
                 // Errors during a shutdown are expected.
                 Err(_) if self.engine.is_gone() => return,
                 Err(error) => {
-                    tracing::warn!(
-                        %error,
-                        retry_in = ?pause,
-                        "could not join; check that the bootstrap nodes run, and that this network allows outgoing UDP"
-                    );
-                    self.state.send_replace(JoinState::Failed(error));
+                    let has_tried = error != JoinError::NoBootstrapNodes;
+                    self.report(error, pause);
                     // Another node may contact this one before the next attempt.
                     let contacted = async {
                         table_state
@@ -104,8 +105,8 @@ impl<T: Transport> Joiner<T> {
                     match found {
                         Ok(false) => return,
                         // Join through the new contact, and try the bootstrap nodes again as well.
-                        Ok(true) => tokio::time::sleep(FIRST_PAUSE).await,
-                        Err(_) => {}
+                        Ok(true) if has_tried => tokio::time::sleep(FIRST_PAUSE).await,
+                        Ok(true) | Err(_) => {}
                     }
                     continue;
                 }
@@ -113,6 +114,7 @@ impl<T: Transport> Joiner<T> {
             }
             pause = FIRST_PAUSE;
             self.state.send_replace(JoinState::Joined);
+            self.set_lost(false);
             if was_contacted {
                 // The first contact may belong to a network that already exists. If this lookup fails, the next bucket
                 // refresh replaces it.
@@ -122,6 +124,28 @@ impl<T: Transport> Joiner<T> {
             if !self.stay(&mut table_state, &mut moves).await {
                 return;
             }
+        }
+    }
+
+    /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails too.
+    fn report(&self, error: JoinError, retry_in: Duration) {
+        self.set_lost(true);
+        if error == JoinError::NoBootstrapNodes {
+            return;
+        }
+        tracing::warn!(
+            %error,
+            ?retry_in,
+            "could not join; check that the bootstrap nodes run, and that this network allows outgoing UDP"
+        );
+        if self.is_lost.is_none() || *self.state.borrow() != JoinState::Joining {
+            self.state.send_replace(JoinState::Failed(error));
+        }
+    }
+
+    fn set_lost(&self, is_lost: bool) {
+        if let Some(sender) = &self.is_lost {
+            sender.send_if_modified(|before| std::mem::replace(before, is_lost) != is_lost);
         }
     }
 
@@ -283,7 +307,7 @@ impl<T: Transport> Joiner<T> {
 }
 
 /// Waits for a change of network; forever if changes are not watched.
-async fn moved(moves: &mut Option<watch::Receiver<u64>>) {
+pub(crate) async fn moved(moves: &mut Option<watch::Receiver<u64>>) {
     if let Some(watched) = moves
         && watched.changed().await.is_err()
     {

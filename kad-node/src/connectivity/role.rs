@@ -93,7 +93,10 @@ fn why<A>(presence: &Reachability<A>) -> String {
     let reached = reached.filter(|candidate| candidate.kind == CandidateKind::Verified);
     let reached: Vec<SocketAddr> = reached.map(|candidate| candidate.address).collect();
     match (presence.role, reached.as_slice()) {
-        (Role::Server, []) => "switched to server mode: others can reach it".into(),
+        (Role::Server, []) => {
+            "switched to server mode: it is presumed reachable, as the first node or in a private network"
+                .into()
+        }
         (Role::Server, reached) => {
             let reached: Vec<String> = reached.iter().map(ToString::to_string).collect();
             let reached = reached.join(", ");

@@ -204,6 +204,17 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         .await
     }
 
+    /// The estimated number of nodes, this one included; `None` if the node has stopped.
+    pub(crate) async fn network_size(&self) -> Option<u64> {
+        self.look(|machine| {
+            let contacts = machine.table().len() as u64 + 1;
+            machine
+                .population()
+                .map_or(contacts, |size| size.nodes.max(contacts))
+        })
+        .await
+    }
+
     /// Reads from the state machine; `None` if the node has stopped.
     pub(crate) async fn look<T: Send + 'static>(
         &self,

@@ -15,6 +15,7 @@ from .namespace import LabError
 
 # The Debian packages of the tools.
 TOOLS = {"ip": "iproute2", "nft": "nftables", "miniupnpd": "miniupnpd-nftables"}
+TOOLS |= {"aria2c": "aria2", "node": "nodejs", "npm": "npm"}
 
 FAILED, NEEDS = 1, 2
 

@@ -56,6 +56,8 @@ pub enum Event {
         /// The address of the peer.
         to: IpAddr,
     },
+    /// The node has found no other member, so it is the first of its network and presumed reachable.
+    Alone,
     /// The interfaces or the observed host changed.
     NetworkChanged,
     /// The network of one IP family changed. Proofs of the other one stay valid.

@@ -246,6 +246,9 @@ impl Driver {
     /// The addresses or connections of this node have changed.
     fn on_news(&mut self) {
         self.feed(Event::LocalNetwork(self.network.reach.local_network()));
+        if self.network.reach.alone.swap(false, Ordering::Relaxed) {
+            self.feed(Event::Alone);
+        }
         self.check_held_connections();
         if self.agent.is_eager() || self.agent.scope() == Scope::Any {
             self.report_connections();

@@ -6,10 +6,12 @@ use kad_net::WireAddress as _;
 use kad_node::Node;
 use serde_json::json;
 
+use crate::cli::bootstrap::MAINLINE_PREFIX;
 use crate::cli::reply;
 use crate::cli::status::role_name;
 
-pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr]) {
+/// `is_in_mainline` says whether the node stores its peer record in the Mainline DHT while it is a server.
+pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr], is_in_mainline: bool) {
     let (id, network_id) = (node.id(), node.network());
     let sockets = node.local().address.sockets();
     // The default of the builder.
@@ -25,12 +27,12 @@ pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr]) {
     let texts = |addresses: Vec<SocketAddr>| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
     let listen = texts(bound(requested, sockets));
     let addresses = texts(reachable(requested, sockets, &own_addresses()));
-    let text = format!(
+    let mut text = format!(
         "node id  {id}\naddress  {}\nlistens  {}\nnetwork  {network} ({network_id})",
         addresses.join(", "),
         listen.join(", "),
     );
-    let fields = json!({
+    let mut fields = json!({
         "id": id.to_string(),
         "addresses": addresses,
         "listen": listen,
@@ -38,6 +40,11 @@ pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr]) {
         "network_id": network_id.to_string(),
         "role": role_name(node),
     });
+    if is_in_mainline {
+        let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());
+        text += &format!("\njoin it  --bootstrap {bootstrap}");
+        fields["bootstrap"] = bootstrap.into();
+    }
     reply::item(&fields, text);
 }
 

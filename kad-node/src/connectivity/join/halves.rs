@@ -9,10 +9,11 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Outcome};
-use kad_net::Transport;
+use kad_core::{Command, Contact, NodeId, Outcome};
+use kad_net::{Transport, WireAddress};
 
 use super::Joiner;
+use crate::engine::handle::WeakDriverHandle;
 use crate::peer::identify;
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one request in it on average.
@@ -21,48 +22,46 @@ pub(super) const ASK_EVERY: Duration = Duration::from_secs(60);
 impl<T: Transport> Joiner<T> {
     /// Asks a bootstrap node with the probability above, and joins through it if it belongs to another partition.
     pub(super) async fn look_for_partition(&self) {
-        let size = self.engine.look(|machine| {
-            let contacts = machine.table().len() as u64 + 1;
-            machine
-                .population()
-                .map_or(contacts, |population| population.nodes.max(contacts))
-        });
-        let Some(size) = size.await else { return };
+        let Some(size) = self.engine.network_size().await else {
+            return;
+        };
         let (Some(0), Some(which)) = (draw(size), draw(self.peers.len() as u64)) else {
             return;
         };
         let (peer, own) = (&self.peers[which as usize], self.transport.local().id);
-        let contact = match identify(&*self.transport, peer, own).await {
-            Ok(contact) => contact,
-            Err(why) => return tracing::debug!(why, "a bootstrap node does not answer"),
-        };
-        // The request also makes this node known to the other one.
-        let (target, asked) = (own.to_key(), contact.clone());
-        let near = self
-            .engine
-            .ask(Command::Ask {
-                contact: asked,
-                target,
-            })
-            .await;
-        let Ok(Outcome::Contacts { closer, .. }) = near else {
-            return;
-        };
-        let Some(known) = self.engine.contacts().await else {
-            return;
-        };
-        let is_new =
-            |one: &Contact<T::Address>| one.id != own && known.iter().all(|other| other.id != one.id);
-        if closer.iter().any(is_new) {
-            tracing::debug!(%peer, "joining again: a bootstrap node knows unknown nodes near to this one");
-            // A failure is repeated in some minutes.
-            let _ = self.engine.bootstrap(vec![contact]).await;
+        match identify(&*self.transport, peer, own).await {
+            Ok(contact) => merge_with(&self.engine, own, contact).await,
+            Err(why) => tracing::debug!(why, "a bootstrap node does not answer"),
         }
     }
 }
 
+/// Joins again through a member if it knows unknown nodes near to this one. The request also makes the two known to
+/// each other.
+pub(crate) async fn merge_with<A: WireAddress>(
+    engine: &WeakDriverHandle<A>,
+    own: NodeId,
+    contact: Contact<A>,
+) {
+    let ask = Command::Ask {
+        contact: contact.clone(),
+        target: own.to_key(),
+    };
+    let (Ok(Outcome::Contacts { closer, .. }), Some(known)) =
+        (engine.ask(ask).await, engine.contacts().await)
+    else {
+        return;
+    };
+    let is_new = |one: &Contact<A>| one.id != own && known.iter().all(|other| other.id != one.id);
+    if closer.iter().any(is_new) {
+        tracing::debug!(peer = %contact.id, "joining again: a member knows unknown nodes near to this one");
+        // A failure is repeated in some minutes.
+        let _ = engine.bootstrap(vec![contact]).await;
+    }
+}
+
 /// A uniform random number below `bound`; `None` if `bound` is 0, or without entropy.
-fn draw(bound: u64) -> Option<u64> {
+pub(crate) fn draw(bound: u64) -> Option<u64> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).ok()?;
     u64::from_be_bytes(bytes).checked_rem(bound)

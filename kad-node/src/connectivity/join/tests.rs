@@ -46,6 +46,7 @@ fn bench(remembers_contact: bool, hears: bool) -> Bench {
         remembered: Arc::new(std::sync::Mutex::new(remembered.into_iter().collect())),
         state: sender,
         proof: None,
+        is_lost: None,
     };
     tokio::spawn(joiner.run(table_states));
     Bench {
@@ -106,6 +107,7 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
         remembered: Arc::default(),
         state: watch::channel(JoinState::Joining).0,
         proof: None,
+        is_lost: None,
     };
     let began = Instant::now();
     let (contacts, tried) = joiner.dial(&peers, 1, false, &mut Vec::new()).await;

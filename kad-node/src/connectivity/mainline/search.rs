@@ -1,0 +1,490 @@
+//! The task that looks for members in the Mainline DHT, and announces this node there.
+//!
+//! It works in rounds:
+//!
+//! | state of the node | round | between rounds |
+//! |---|---|---|
+//! | it cannot join through known nodes | look up, dial; without a member: announce, and become the first server | poll |
+//! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
+//! | joined, client mode | nothing | nothing |
+//!
+//! A poll asks one holder for new entries and dials them. A newcomer behind a NAT has dialled this node before it
+//! announced itself, so its NAT admits that dial: the two punch a hole without any relay.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use kad_core::mainline::{Answer, Id, Item};
+use kad_core::{Command, Contact, Keypair, NodeId, PublicKey};
+use kad_net::nat::candidates::{Candidate, CandidateKind};
+use kad_net::nat::observation::Family;
+use kad_net::peer_record::PeerRecord;
+use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::wire::Scope;
+use kad_net::{Transport as _, WireAddress};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::dht::Dht;
+use super::entries::Entries;
+use super::rendezvous::Rendezvous;
+use crate::clock::{Clock, unix_now};
+use crate::connectivity::join::{draw, merge_with, moved};
+use crate::connectivity::role::{Role, RoleChoice};
+use crate::engine::handle::WeakDriverHandle;
+use crate::engine::membership::{JoinState, TableState};
+use crate::error::JoinError;
+use crate::peer::identify_at;
+
+/// The longest interval of rounds, less up to a quarter. Holders forget announcements after 30 to 45 minutes.
+const ROUND: Duration = Duration::from_secs(25 * 60);
+
+/// The interval after the first round without a member; it doubles up to [`ROUND`].
+const FIRST_RETRY: Duration = Duration::from_secs(60);
+
+/// The same after a round in which the Mainline DHT did not answer; it doubles up to [`FIRST_RETRY`].
+const FIRST_RETRY_OFFLINE: Duration = Duration::from_secs(5);
+
+/// The interval of polls. Up to 10 s, the first ones follow after 1, 2, 4 and 8 s, as nodes often start together.
+const POLL: Duration = Duration::from_secs(10);
+const FIRST_POLL: Duration = Duration::from_secs(1);
+
+/// The time after which a search counts as failed, although it continues: a member behind a NAT polls twice in it.
+const FOUND_WITHIN: Duration = Duration::from_secs(30);
+
+/// The time for the transport to switch to server mode, on a busy machine.
+const ROLE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
+const MAX_BATCHES: usize = 3;
+
+/// Servers that announce themselves in a round, however large the network is.
+const ANNOUNCERS: u64 = 20;
+
+/// Contacts whose NAT mappings each poll keeps open.
+const MAX_PINGED: usize = 8;
+
+/// The task; see the module.
+pub(crate) struct Search<A> {
+    pub(crate) dht: Dht,
+    pub(crate) rendezvous: Rendezvous,
+    /// Whether to use the info hashes; otherwise only the records of `operators` are read.
+    pub(crate) announces: bool,
+    /// Keys of servers whose peer records name bootstrap nodes.
+    pub(crate) operators: Vec<PublicKey>,
+    /// Signs the peer record; `None` if none is published.
+    pub(crate) keypair: Option<Keypair>,
+    pub(crate) scope: Scope,
+    pub(crate) role_choice: RoleChoice,
+    pub(crate) transport: Arc<QuicTransport>,
+    pub(crate) engine: WeakDriverHandle<A>,
+    pub(crate) table_state: watch::Receiver<TableState>,
+    pub(crate) join: watch::Sender<JoinState>,
+}
+
+/// What starts a round before its time.
+pub(crate) struct Triggers {
+    /// Whether joining through known nodes has failed.
+    pub(crate) is_lost: watch::Receiver<bool>,
+    pub(crate) role: watch::Receiver<Role>,
+    pub(crate) moves: Option<watch::Receiver<u64>>,
+}
+
+/// The state between rounds.
+struct Progress {
+    clock: Clock,
+    entries: Entries,
+    /// The nodes that have taken the announcement, in the order of polls.
+    holders: Vec<(SocketAddr, Id)>,
+    /// The addresses at which Mainline nodes see this one.
+    observed: Vec<SocketAddr>,
+}
+
+/// The answers to the lookup of an info hash in one family.
+type Lookup = (Family, (Id, Vec<Answer>));
+
+impl<A: WireAddress> Search<A> {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self, triggers: Triggers) {
+        let mut table_state = self.table_state.clone();
+        tokio::select! {
+            _ = async { table_state.wait_for(|_| false).await.is_ok() } => {}
+            _ = join(self.report_failure(triggers.is_lost.clone()), self.run_rounds(triggers)) => {}
+        }
+    }
+
+    /// Ends the wait of the application if the first search finds no member.
+    async fn report_failure(&self, mut is_lost: watch::Receiver<bool>) {
+        if is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
+            sleep(FOUND_WITHIN).await;
+            if self.is_alone() {
+                self.fail(JoinError::NoMemberFound);
+            }
+        }
+    }
+
+    fn fail(&self, error: JoinError) {
+        self.join.send_if_modified(|state| {
+            let is_first = *state == JoinState::Joining;
+            if is_first {
+                *state = JoinState::Failed(error);
+            }
+            is_first
+        });
+    }
+
+    async fn run_rounds(&self, mut triggers: Triggers) {
+        let mut progress = Progress {
+            clock: Clock::new(),
+            entries: Entries::default(),
+            holders: Vec::new(),
+            observed: Vec::new(),
+        };
+        let (mut retry, mut retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
+        loop {
+            let is_lost = *triggers.is_lost.borrow_and_update();
+            let is_server = *triggers.role.borrow_and_update() == Role::Server;
+            progress.holders.clear();
+            let outcome = match is_lost || is_server && self.announces {
+                true => self.round(&mut progress, is_lost).await,
+                false => Ok(()),
+            };
+            let pause = match outcome {
+                Err(error) => {
+                    tracing::warn!(retry_in = ?retry_offline, "{error}");
+                    self.fail(error);
+                    let next = (2 * retry_offline).min(FIRST_RETRY);
+                    std::mem::replace(&mut retry_offline, next)
+                }
+                Ok(()) if is_lost => {
+                    let next = (2 * retry).min(ROUND);
+                    std::mem::replace(&mut retry, next)
+                }
+                Ok(()) => {
+                    (retry, retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
+                    ROUND
+                }
+            };
+            let jitter = Duration::from_secs(draw(pause.as_secs() / 4).unwrap_or_default());
+            tokio::select! {
+                () = sleep(pause - jitter) => {}
+                () = self.poll(&mut progress) => {}
+                Ok(()) = triggers.is_lost.changed() => {}
+                // A lost node that becomes a server has just announced itself.
+                true = async { triggers.role.wait_for(|role| (*role == Role::Server) != is_server).await.is_ok() },
+                    if !is_lost || is_server => {}
+                () = moved(&mut triggers.moves) => {}
+            }
+        }
+    }
+
+    async fn round(&self, progress: &mut Progress, is_lost: bool) -> Result<(), JoinError> {
+        let families = self.dht.connect().await?;
+        let has_met = is_lost && self.meet_operators(&families).await;
+        if self.announces && !has_met && (is_lost || self.is_announcer().await) {
+            let lookups = self.look_up(progress, &families).await?;
+            match is_lost {
+                true => self.search(progress, lookups).await,
+                false => {
+                    self.announce(progress, lookups).await;
+                    self.dial_entries(progress).await;
+                }
+            }
+        }
+        if let Some(keypair) = self
+            .keypair
+            .as_ref()
+            .filter(|_| self.announces && self.is_server())
+        {
+            self.publish_record(keypair, &families).await;
+        }
+        self.dht.save().await;
+        Ok(())
+    }
+
+    /// Looks up the info hashes, and replaces the entries.
+    async fn look_up(&self, progress: &mut Progress, families: &[Family]) -> Result<Vec<Lookup>, JoinError> {
+        let hashes = self.rendezvous.info_hashes(unix_now());
+        let asked: Vec<_> = (families.iter())
+            .flat_map(|family| hashes.iter().map(|hash| (*family, *hash)))
+            .collect();
+        let answers = self
+            .dht
+            .run_each(asked.clone(), |client, now, hash| client.get_peers(now, hash))
+            .await;
+        // The nearest holders of each lookup come first.
+        let mut holders: Vec<_> = answers
+            .iter()
+            .flat_map(|answers| answers.iter().enumerate())
+            .collect();
+        holders.sort_by_key(|(rank, _)| *rank);
+        if holders.is_empty() {
+            return Err(self.dht.unreachable(&[]));
+        }
+        tracing::debug!(
+            ?hashes,
+            answers = holders.len(),
+            "looked for members in the Mainline DHT"
+        );
+        let holders = holders
+            .iter()
+            .map(|(_, holder)| (holder.address, holder.peers.clone()));
+        progress.entries.replace(holders.collect());
+        progress.observed = answers
+            .iter()
+            .filter_map(|answers| Answer::observed_by_most(answers))
+            .collect();
+        let lookups = asked.into_iter().zip(answers);
+        Ok(lookups
+            .map(|((family, hash), answers)| (family, (hash, answers)))
+            .collect())
+    }
+
+    /// Dials entries until a member answers. Otherwise this node is the first of its network.
+    async fn search(&self, progress: &mut Progress, lookups: Vec<Lookup>) {
+        let mut unannounced = Some(lookups);
+        for _ in 0..MAX_BATCHES {
+            if !self.dial_entries(progress).await || !self.is_alone() {
+                break;
+            }
+            // The dialled nodes may be behind NATs, and have to dial back while the mapping of this dial lasts.
+            self.announce(progress, unannounced.take().unwrap_or_default())
+                .await;
+        }
+        if self.is_alone() {
+            self.become_first().await;
+            self.announce(progress, unannounced.unwrap_or_default()).await;
+        }
+    }
+
+    /// Makes this node a server, unless its role is fixed or it is known to be unreachable.
+    async fn become_first(&self) {
+        if self.role_choice != RoleChoice::Auto || self.is_server() {
+            return;
+        }
+        tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
+        let mut report = self.transport.reach().network_report();
+        self.transport.reach().presume_reachable();
+        let _ = timeout(ROLE_WITHIN, report.wait_for(|report| report.role == Role::Server)).await;
+    }
+
+    async fn announce(&self, progress: &mut Progress, lookups: Vec<Lookup>) {
+        let hashes: Vec<_> = lookups.iter().map(|(_, (hash, _))| *hash).collect();
+        // A router may map another port than the one that its NAT uses for outgoing packets.
+        let report = self.transport.reach().network_report().borrow().clone();
+        let with_port = lookups.into_iter().map(|(family, lookup)| {
+            let mut addresses = report.reachable.iter().chain(&report.mapped);
+            let port = addresses.find(|address| Family::of(address.ip()) == family);
+            (family, (lookup, port.map(SocketAddr::port)))
+        });
+        let announced = self.dht.run_each(
+            with_port.collect::<Vec<_>>(),
+            |client, now, ((hash, answers), port)| client.announce(now, hash, port, &answers),
+        );
+        for (hash, holders) in hashes.into_iter().zip(announced.await) {
+            tracing::debug!(%hash, holders = holders.len(), "announced this node in the Mainline DHT");
+            progress
+                .holders
+                .extend(holders.iter().map(|holder| (holder.address, hash)));
+        }
+    }
+
+    /// Asks the holders for new entries in turn, and dials them. Returns when the address of this node has changed.
+    async fn poll(&self, progress: &mut Progress) {
+        let (mut pause, mut due) = (FIRST_POLL, Instant::now() + FIRST_POLL);
+        let (began, holders) = (Instant::now(), progress.holders.clone());
+        for (holder, hash) in holders.into_iter().cycle() {
+            sleep_until(due).await;
+            pause = (2 * pause).min(POLL);
+            due = Instant::now() + pause;
+            if !self.is_alone() && !self.may_be_behind_nat() {
+                continue;
+            }
+            let asked =
+                move |client: &mut kad_core::mainline::Client, now| client.get_peers_from(now, holder, hash);
+            let (answers, ()) =
+                join(self.dht.run(Family::of(holder.ip()), asked), self.keep_mappings()).await;
+            for answer in answers {
+                let is_known = |seen: SocketAddr| progress.observed.iter().any(|own| own.ip() == seen.ip());
+                // A holder that lies about the address causes one round a minute.
+                if answer.observed.is_some_and(|seen| !is_known(seen)) && began.elapsed() >= FIRST_RETRY {
+                    return;
+                }
+                progress.entries.update(holder, answer.peers);
+            }
+            self.dial_entries(progress).await;
+        }
+        std::future::pending::<()>().await;
+    }
+
+    /// Servers behind NATs reach each other only while packets flow between them.
+    async fn keep_mappings(&self) {
+        let contacts = self.engine.contacts().await.unwrap_or_default();
+        let ping = |contact| self.engine.ask(Command::Ping { contact });
+        join_all(
+            contacts
+                .into_iter()
+                .take(MAX_PINGED)
+                .map(ping)
+                .collect::<Vec<_>>(),
+        )
+        .await;
+    }
+
+    /// Dials the next entries; false if there are none.
+    async fn dial_entries(&self, progress: &mut Progress) -> bool {
+        let mut known = progress.observed.clone();
+        for contact in self.engine.contacts().await.unwrap_or_default() {
+            known.extend(contact.address.sockets());
+        }
+        let batch = progress
+            .entries
+            .next_batch(progress.clock.now().monotonic, &known);
+        let dials: Vec<_> = batch.iter().map(|address| self.meet(*address, None)).collect();
+        for (address, is_member) in batch.iter().zip(join_all(dials).await) {
+            if is_member {
+                progress.entries.confirm(*address);
+            }
+        }
+        !batch.is_empty()
+    }
+
+    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node that
+    /// is alone joins.
+    async fn meet(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
+        let id = match identify_at(&*self.transport, &address.into()).await {
+            Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
+            Ok(_) => return false,
+            Err(why) => {
+                tracing::debug!(%address, why, "no member is at an address from the Mainline DHT");
+                return false;
+            }
+        };
+        tracing::debug!(%address, %id, "met a member through the Mainline DHT");
+        if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address)) {
+            match self.is_alone() {
+                true => drop(self.engine.ask(Command::Ping { contact }).await),
+                false => merge_with(&self.engine, self.transport.local().id, contact).await,
+            }
+        }
+        true
+    }
+
+    /// Dials the addresses in the newest peer record of each operator; returns whether this node has a contact then.
+    async fn meet_operators(&self, families: &[Family]) -> bool {
+        let meet = async |key: &PublicKey| {
+            let answers = self.get_record(key, families).await;
+            let newest = answers
+                .into_iter()
+                .flatten()
+                .filter_map(|answer| answer.item)
+                .max_by_key(Item::seq);
+            let record =
+                newest.and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
+            let addresses = record
+                .unwrap_or_default()
+                .candidates
+                .into_iter()
+                .map(|candidate| candidate.address);
+            let addresses = addresses.filter(|address| self.scope.admits(*address));
+            let id = NodeId::from_public_key(key);
+            join_all(
+                addresses
+                    .map(|address| self.meet(address, Some(id)))
+                    .collect::<Vec<_>>(),
+            )
+            .await;
+        };
+        join_all(self.operators.iter().map(meet).collect::<Vec<_>>()).await;
+        !self.is_alone()
+    }
+
+    /// Looks up the peer record of a key in each family.
+    async fn get_record(&self, key: &PublicKey, families: &[Family]) -> Vec<Vec<Answer>> {
+        let salt = self.rendezvous.salt();
+        let target = Item::target_of(key, &salt);
+        let asked: Vec<_> = families
+            .iter()
+            .map(|family| (*family, (target, salt.clone())))
+            .collect();
+        self.dht
+            .run_each(asked, |client, now, (target, salt)| {
+                client.get(now, target, &salt)
+            })
+            .await
+    }
+
+    /// Stores the public addresses of this server under its key.
+    async fn publish_record(&self, keypair: &Keypair, families: &[Family]) {
+        let lookups = self.get_record(&keypair.public(), families).await;
+        let mut candidates = self.transport.reach().network_report().borrow().candidates();
+        candidates.retain(|candidate| candidate.kind != CandidateKind::Lan);
+        // The first node of a network has no peers that observe its address.
+        for address in lookups
+            .iter()
+            .filter_map(|answers| Answer::observed_by_most(answers))
+        {
+            if candidates.iter().all(|candidate| candidate.address != address) {
+                let kind = CandidateKind::Observed;
+                candidates.push(Candidate { address, kind });
+            }
+        }
+        let record = PeerRecord::<QuicAddress> {
+            candidates,
+            serves: true,
+            ..PeerRecord::default()
+        };
+        // The clock may have been set back.
+        let newest = lookups
+            .iter()
+            .flatten()
+            .filter_map(|answer| answer.item.as_ref()?.seq())
+            .max();
+        let seq = newest
+            .map_or(0, |seq| seq.saturating_add(1))
+            .max(unix_now().as_secs().cast_signed());
+        let sign = |value: Vec<u8>| Item::signed(keypair, &self.rendezvous.salt(), seq, &value).ok();
+        let Some(item) = record.encode().ok().and_then(sign) else {
+            return;
+        };
+        let puts = families
+            .iter()
+            .copied()
+            .zip(lookups.into_iter().map(|answers| (item.clone(), answers)));
+        let stored = self
+            .dht
+            .run_each(puts.collect::<Vec<_>>(), |client, now, (item, answers)| {
+                client.put(now, &item, &answers)
+            });
+        let holders = stored.await.concat().len();
+        tracing::debug!(holders, "stored the peer record of this node in the Mainline DHT");
+    }
+
+    /// Whether this server announces itself in this round.
+    async fn is_announcer(&self) -> bool {
+        let size = self.engine.network_size().await.unwrap_or_default();
+        draw(size).is_some_and(|number| number < ANNOUNCERS)
+    }
+
+    fn is_alone(&self) -> bool {
+        *self.table_state.borrow() == TableState::Empty
+    }
+
+    fn is_server(&self) -> bool {
+        self.transport.reach().network_report().borrow().role == Role::Server
+    }
+
+    /// Whether this node is a server only because it was the first.
+    fn may_be_behind_nat(&self) -> bool {
+        let is_proven = !self
+            .transport
+            .reach()
+            .network_report()
+            .borrow()
+            .reachable
+            .is_empty();
+        self.role_choice == RoleChoice::Auto && self.is_server() && !is_proven
+    }
+}
