@@ -44,7 +44,7 @@ fn full(dice: &mut Dice) -> Kademlia<u32> {
         let asked = Input::Request {
             from,
             authenticated: true,
-            read_only: false,
+            client_mode: false,
             reply_to,
             request,
         };
@@ -159,7 +159,7 @@ fn serve(c: &mut Criterion) {
             let asked = Input::Request {
                 from,
                 authenticated: true,
-                read_only: false,
+                client_mode: false,
                 reply_to,
                 request,
             };

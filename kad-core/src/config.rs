@@ -15,7 +15,7 @@ pub struct Config {
     pub alpha: usize,
     /// Whether this node starts in client mode, in which it does not enter routing tables and stores nothing for
     /// others. Default false. [`Input::Role`](crate::Input::Role) changes it.
-    pub read_only: bool,
+    pub client_mode: bool,
     /// Whether this node stores records for others. Default true. Without it, the node still answers
     /// lookups and keeps its own records. It answers a STORE with [`Verdict::StoresNothing`](crate::Verdict), and the
     /// writer takes the next nearest node. `docs/security.md` has the cost for the network.
@@ -101,7 +101,7 @@ impl Config {
         Self {
             k,
             alpha: 3,
-            read_only: false,
+            client_mode: false,
             stores: true,
             table: TableConfig::new(k, u32::from(parameters.puzzle_bits)),
             refresh: hour,

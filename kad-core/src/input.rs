@@ -24,7 +24,7 @@ pub enum Input<A> {
         /// FIND_VALUE only, and changes nothing that it knows about this id.
         authenticated: bool,
         /// Whether the sender is in client mode, in which it must not enter routing tables.
-        read_only: bool,
+        client_mode: bool,
         /// Names this request in the response. The driver never reuses it.
         reply_to: ReplyId,
         /// The request.
@@ -91,10 +91,10 @@ pub enum Input<A> {
         reply: StoreReply,
     },
     /// Switches the node to client or server mode. The mode at the start is
-    /// [`Config::read_only`](crate::Config::read_only). The driver marks requests with the new mode from now on.
+    /// [`Config::client_mode`](crate::Config::client_mode). The driver marks requests with the new mode from now on.
     Role {
         /// Whether the node is in client mode.
-        read_only: bool,
+        client_mode: bool,
     },
     /// The time of [`Kademlia::poll_timeout`](crate::Kademlia::poll_timeout) has come.
     Timeout,
@@ -132,7 +132,7 @@ pub enum Command<A> {
         /// Store only where this is the current version; 0 for none.
         expected: Option<u64>,
         /// Whether this node keeps a copy and republishes it.
-        keep: bool,
+        pin: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
         /// [`Config::write_quorum`](crate::Config::write_quorum) is a good number.
         enough: usize,
@@ -144,7 +144,7 @@ pub enum Command<A> {
         /// At most [`MAX_BULK`]; the others are ignored.
         records: Vec<Record>,
         /// Whether this node keeps copies and republishes them.
-        keep: bool,
+        pin: bool,
     },
     /// Joins the network: looks up the node's own id, then fills the buckets. Ends in
     /// [`Outcome::Bootstrapped`](crate::Outcome::Bootstrapped).
@@ -184,7 +184,7 @@ impl<A> Command<A> {
         Self::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         }
     }

@@ -39,7 +39,7 @@ use crate::{
 pub struct Kademlia<A> {
     config: Arc<Config>,
     /// Whether this node is in client mode.
-    read_only: bool,
+    client_mode: bool,
     rng: Rng,
     table: RoutingTable<A>,
     queries: Slab<Query<A>>,
@@ -80,7 +80,7 @@ impl<A: Address> Kademlia<A> {
         let mut timers = Timers::default();
         timers.set(Timer::Maintenance, maintenance.next());
         Self {
-            read_only: config.read_only,
+            client_mode: config.client_mode,
             rng,
             table: RoutingTable::new(local, config.table.clone()),
             queries: Slab::new(),
@@ -126,13 +126,13 @@ impl<A: Address> Kademlia<A> {
             Input::Request {
                 from,
                 authenticated,
-                read_only,
+                client_mode,
                 reply_to,
                 request,
             } => {
-                self.on_sender(now, &from, authenticated, read_only, out);
+                self.on_sender(now, &from, authenticated, client_mode, out);
                 match authenticated || request.is_lookup() {
-                    true => self.on_request(now, &from, read_only, reply_to, request, out),
+                    true => self.on_request(now, &from, client_mode, reply_to, request, out),
                     false => {
                         let response = self.reject(Rejection::Unsupported);
                         out.push(Output::Response { reply_to, response });
@@ -145,10 +145,10 @@ impl<A: Address> Kademlia<A> {
                 self.on_response(now, Handle::from_u64(id.0), response, rtt, out);
             }
             Input::Failure { id, failure } => self.on_failure(now, Handle::from_u64(id.0), failure, out),
-            Input::Store { id, reply } => self.on_store(now, Handle::from_u64(id.0), reply, out),
+            Input::Store { id, reply } => self.on_store_reply(now, Handle::from_u64(id.0), reply, out),
             Input::Stays { contact, not_at } => self.on_stays(now, &contact, not_at, out),
             Input::Gone { contact } => self.on_gone(now, &contact, out),
-            Input::Role { read_only } => self.on_role(now, read_only, out),
+            Input::Role { client_mode } => self.on_role(now, client_mode, out),
             Input::Timeout => self.on_timeout(now, out),
         }
     }
@@ -169,8 +169,8 @@ impl<A: Address> Kademlia<A> {
 
     /// Whether this node is in client mode.
     #[must_use]
-    pub const fn is_read_only(&self) -> bool {
-        self.read_only
+    pub const fn is_client(&self) -> bool {
+        self.client_mode
     }
 
     /// The routing table.
@@ -187,7 +187,7 @@ impl<A: Address> Kademlia<A> {
             queries: self.queries.len(),
             in_flight: self.requests.len(),
             pending: self.pending.len(),
-            population: self.population(),
+            network_size: self.network_size(),
             clock_offset: self.clock_offset(),
             ..self.stats
         }
@@ -196,8 +196,8 @@ impl<A: Address> Kademlia<A> {
     /// The estimated size of the network; `None` before the first lookup of a random key while the table has fewer than
     /// k contacts.
     #[must_use]
-    pub fn population(&self) -> Option<NetworkSize> {
-        self.samples.population(self.config.k).or_else(|| self.guess())
+    pub fn network_size(&self) -> Option<NetworkSize> {
+        self.samples.network_size(self.config.k).or_else(|| self.guess())
     }
 
     /// The estimate from the k nearest contacts alone.

@@ -40,19 +40,19 @@ pub struct LookupConfig {
     pub max_paths: usize,
     /// A node within this distance of the target is likely one of the results. [`Distance::ZERO`] if the size of the
     /// network is not known.
-    pub radius: Distance,
+    pub result_radius: Distance,
     /// Results that are much farther than this are implausible: peers may hide nearer nodes. [`Distance::ZERO`] if
     /// that is not known.
-    pub reach: Distance,
+    pub plausible_radius: Distance,
     /// Requests in flight while the next one goes to a node within the radius.
-    pub near: usize,
+    pub parallelism_near: usize,
     /// Requests in flight on the way there, at most alpha. One is enough if late requests are hedged and the number of
     /// requests matters more than the last milliseconds.
-    pub far: usize,
+    pub parallelism_far: usize,
     /// Whether replacements for peers that are likely dead are asked in advance, which saves time and costs requests.
     pub eager: bool,
     /// The median response time. It weighs a hop against a faster contact.
-    pub usual: Duration,
+    pub median_rtt: Duration,
 }
 
 impl LookupConfig {
@@ -64,12 +64,12 @@ impl LookupConfig {
             parallelism,
             paths,
             max_paths: paths,
-            radius: Distance::ZERO,
-            reach: Distance::ZERO,
-            near: parallelism,
-            far: parallelism,
+            result_radius: Distance::ZERO,
+            plausible_radius: Distance::ZERO,
+            parallelism_near: parallelism,
+            parallelism_far: parallelism,
             eager: true,
-            usual: Duration::ZERO,
+            median_rtt: Duration::ZERO,
         }
     }
 }
@@ -136,7 +136,7 @@ impl<A: Address> Lookup<A> {
             if config.max_paths > paths {
                 kept.push(seed.clone());
             }
-            let cost = micros(seed.rtt.unwrap_or(config.usual));
+            let cost = micros(seed.rtt.unwrap_or(config.median_rtt));
             let hint = Hint { cost, depth: 1 };
             shortlist.insert(seed.contact, Namers::default(), (i % paths) as u8, hint);
         }
@@ -156,7 +156,7 @@ impl<A: Address> Lookup<A> {
 
     /// Whether responses name no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
     #[must_use]
-    pub fn is_near(&self) -> bool {
+    pub fn has_converged(&self) -> bool {
         self.paths
             .iter()
             .all(|path_state| path_state.idle >= self.config.parallelism)
@@ -165,7 +165,7 @@ impl<A: Address> Lookup<A> {
     /// Whether a node with this id is likely one of the results, by the estimated size of the network.
     #[must_use]
     pub fn is_in_region(&self, id: NodeId) -> bool {
-        id.distance(self.target()) <= self.config.radius
+        id.distance(self.target()) <= self.config.result_radius
     }
 
     /// Whether a peer is one of the k nearest that are known and have not failed.
@@ -287,13 +287,16 @@ impl<A: Address> Lookup<A> {
     /// The time in microseconds to reach the results through this candidate: its own round trip and, outside of the
     /// radius, those of the remaining hops: one, and one more for every five bits.
     fn estimated_cost(&self, candidate: &Candidate<A>) -> u64 {
-        let (cost, usual) = (u64::from(candidate.cost()), u64::from(micros(self.config.usual)));
-        if candidate.distance() <= self.config.radius {
+        let (cost, median_rtt) = (
+            u64::from(candidate.cost()),
+            u64::from(micros(self.config.median_rtt)),
+        );
+        if candidate.distance() <= self.config.result_radius {
             return cost;
         }
-        let region = self.config.radius.leading_zeros();
+        let region = self.config.result_radius.leading_zeros();
         let bits = region.saturating_sub(candidate.distance().leading_zeros());
-        cost + usual + u64::from(bits) * usual / BITS_PER_HOP
+        cost + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
     }
 
     /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
@@ -306,7 +309,7 @@ impl<A: Address> Lookup<A> {
         let depth = namer_hint.depth.saturating_add(1);
         // A peer names the contacts that it reaches fastest first. The estimate from here is half of its own round
         // trip, and more for each later contact, up to twice the median for the last.
-        let (mut cost, step) = (namer_hint.cost / 2, micros(self.config.usual) / 10);
+        let (mut cost, step) = (namer_hint.cost / 2, micros(self.config.median_rtt) / 10);
         for contact in closer {
             self.shortlist.insert(contact, namer, path, Hint { cost, depth });
             cost = cost.saturating_add(step);
@@ -360,7 +363,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// The peer must not be dialled at the address that others named. It is asked once further peers name it.
-    pub(crate) fn disbelieve(&mut self, id: NodeId) {
+    pub(crate) fn discard_address(&mut self, id: NodeId) {
         if self.settle(id, State::New).is_some()
             && let Some(index) = self.shortlist.position(id)
         {
@@ -468,10 +471,11 @@ impl<A: Address> Lookup<A> {
         let room = if stalled {
             self.config.results
         } else {
-            self.config.far
+            self.config.parallelism_far
         };
         path_state.pending < room
-            || (candidate.distance() <= self.config.radius && path_state.pending < self.config.near)
+            || (candidate.distance() <= self.config.result_radius
+                && path_state.pending < self.config.parallelism_near)
     }
 
     /// How many of the nearest may be asked: k, and replacements for peers that are likely dead, so that these have

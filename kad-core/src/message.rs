@@ -220,7 +220,7 @@ pub enum Rejection {
     /// The request is malformed.
     Malformed,
     /// The node is in client mode.
-    ReadOnly,
+    ClientMode,
     /// The node answers lookups, but stores nothing for others.
     StoresNothing,
 }

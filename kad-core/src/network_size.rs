@@ -47,7 +47,7 @@ const GROWTH: usize = 4;
 /// young network may have grown since.
 const FEW_SAMPLES: usize = 12;
 
-/// An estimate of the number of nodes, including this one. See [`Stats::population`](crate::Stats::population).
+/// An estimate of the number of nodes, including this one. See [`Stats::network_size`](crate::Stats::network_size).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NetworkSize {
@@ -160,7 +160,7 @@ impl Samples {
     }
 
     /// The estimate from all samples, if there are any. `k` is the number of results of a lookup.
-    pub(crate) fn population(&self, k: usize) -> Option<NetworkSize> {
+    pub(crate) fn network_size(&self, k: usize) -> Option<NetworkSize> {
         let mut room = [0; MAX_SAMPLES];
         let sorted = self.sorted(&mut room);
         let nodes = median(sorted);

@@ -210,7 +210,7 @@ pub enum Outcome<A> {
         local: bool,
         /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has
         /// not answered yet.
-        kept: Option<Verdict>,
+        pinned: Option<Verdict>,
         /// The nodes that refused the record, and the reasons.
         refused: Vec<(Contact<A>, Verdict)>,
     },
@@ -257,7 +257,7 @@ pub struct Placement<A> {
     pub local: bool,
     /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has not
     /// answered yet.
-    pub kept: Option<Verdict>,
+    pub pinned: Option<Verdict>,
     /// The nodes that refused the record, and the reasons.
     pub refused: Vec<(Contact<A>, Verdict)>,
     /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest

@@ -103,7 +103,7 @@ pub(crate) trait QueryTask<A: Address> {
     }
 
     /// This node's store has answered.
-    fn on_store(&mut self, _reply: StoreReply) {}
+    fn on_store_reply(&mut self, _reply: StoreReply) {}
 
     /// Whether enough peers hold the record, so that the application need not wait for the others.
     fn has_enough(&self, _lookup: Option<&Lookup<A>>) -> bool {
@@ -303,9 +303,9 @@ impl<A: Address> Query<A> {
     }
 
     /// A contact must not be dialled at the address that other peers have named.
-    pub(crate) fn disbelieve(&mut self, id: NodeId) {
+    pub(crate) fn discard_address(&mut self, id: NodeId) {
         if let Some(lookup) = &mut self.lookup {
-            lookup.disbelieve(id);
+            lookup.discard_address(id);
         }
         self.on_failure(id);
     }
@@ -324,8 +324,8 @@ impl<A: Address> Query<A> {
         }
     }
 
-    pub(crate) fn on_store(&mut self, reply: StoreReply) {
-        self.task.as_dyn_mut().on_store(reply);
+    pub(crate) fn on_store_reply(&mut self, reply: StoreReply) {
+        self.task.as_dyn_mut().on_store_reply(reply);
     }
 
     /// Whether the application need not wait for the rest.

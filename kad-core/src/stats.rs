@@ -17,7 +17,7 @@ pub struct Stats {
     /// Whether the node has lost all contacts.
     pub isolated: bool,
     /// Estimated size of the network now.
-    pub population: Option<NetworkSize>,
+    pub network_size: Option<NetworkSize>,
     /// Median difference in seconds between the wall clocks of recently pinged contacts and that of this node; negative
     /// if theirs are behind, `None` with too few samples. For information only, as peers may lie.
     pub clock_offset: Option<i64>,
@@ -34,7 +34,7 @@ pub struct Stats {
     /// Contacts from peers that were not asked because of dial limits.
     pub dials_limited: u64,
     /// Writes and reads that asked more than the k nearest nodes, as these looked like a Sybil cluster.
-    pub widened: u64,
+    pub sybil_defences: u64,
     /// Requests of peers.
     pub requests_received: u64,
     /// Of these, refused requests.

@@ -59,7 +59,7 @@ pub const MAX_EXTENSION_BYTES: usize = 4096;
 const USUAL_BYTES: usize = 2048;
 
 /// The sender is in client mode: it answers no requests and must not enter routing tables.
-const FLAG_READ_ONLY: u8 = 1;
+const FLAG_CLIENT_MODE: u8 = 1;
 
 /// Flags that a receiver must know or else refuse the frame. It ignores the others.
 const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
@@ -90,7 +90,7 @@ mod kind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncomingRequest {
     /// Whether the sender is in client mode and must not enter routing tables.
-    pub read_only: bool,
+    pub client_mode: bool,
     /// The request. The records of a STORE are verified, each with its own result.
     pub request: Request,
 }
@@ -133,10 +133,10 @@ impl Codec {
     pub fn encode_request(
         &self,
         now: UnixTime,
-        read_only: bool,
+        client_mode: bool,
         request: &Request,
     ) -> Result<Bytes, EncodeError> {
-        let flags = u8::from(read_only) * FLAG_READ_ONLY;
+        let flags = u8::from(client_mode) * FLAG_CLIENT_MODE;
         let mut body = BodyWriter::new(requests::kind(request), flags, USUAL_BYTES);
         requests::write(&mut body, now, request)?;
         let wants_peer_record = matches!(
@@ -173,8 +173,8 @@ impl Codec {
         if let Request::FindNode { peer_record, .. } = &mut request {
             *peer_record = extension.is_some();
         }
-        let read_only = header.flags & FLAG_READ_ONLY != 0;
-        Ok(IncomingRequest { read_only, request })
+        let client_mode = header.flags & FLAG_CLIENT_MODE != 0;
+        Ok(IncomingRequest { client_mode, request })
     }
 
     /// Encodes an answer without the records that have expired by `now`.

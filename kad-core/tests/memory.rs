@@ -67,7 +67,7 @@ fn full(outbox: &mut Outbox<u32>, config: &Arc<Config>) -> Kademlia<u32> {
         let request = Input::Request {
             from,
             authenticated: true,
-            read_only: false,
+            client_mode: false,
             reply_to: ReplyId(n.into()),
             request: Request::Ping,
         };
@@ -179,13 +179,13 @@ fn closest_allocates_nothing_and_an_answer_one_list() {
             target: key(),
             peer_record: false,
         };
-        let (read_only, reply_to) = (false, ReplyId(n));
+        let (client_mode, reply_to) = (false, ReplyId(n));
         machine.handle(
             now(2_000_000),
             Input::Request {
                 from,
                 authenticated: true,
-                read_only,
+                client_mode,
                 reply_to,
                 request,
             },

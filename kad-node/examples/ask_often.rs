@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use kad_core::Key;
-use kad_node::{Node, Peer};
+use kad_node::{Node, Peer, RoleChoice};
 use serde_json::json;
 
 /// Asks one node again and again for the contacts that are nearest to points.
@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
     let node = Node::builder()
         .network(&args.network)
-        .read_only(true)
+        .role(RoleChoice::Client)
         .listen(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
         .bootstrap(args.peer.clone())
         .spawn()

@@ -182,15 +182,6 @@ impl Builder {
         self
     }
 
-    /// Client mode, as [`role`](Self::role) with [`RoleChoice::Client`]; `false` is [`RoleChoice::Auto`].
-    #[must_use]
-    pub fn read_only(self, read_only: bool) -> Self {
-        self.role(match read_only {
-            true => RoleChoice::Client,
-            false => RoleChoice::Auto,
-        })
-    }
-
     /// Whether the node publishes a peer record with its addresses and relays. Default true. Without it, other nodes do
     /// not find a client.
     #[must_use]
@@ -279,7 +270,7 @@ impl Builder {
     }
 
     /// The configuration of the state machine; start from [`Config::for_network`] with the same parameters. Its
-    /// `read_only` is replaced by [`role`](Self::role).
+    /// `client_mode` is replaced by [`role`](Self::role).
     #[must_use]
     pub fn config(mut self, config: Config) -> Self {
         self.config = Some(config);

@@ -116,24 +116,24 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(QueryError::NoContacts.into());
         }
         let contacts = contacts.into_iter().map(|(_, contact)| contact);
-        let mut walk = Crawler::new(self.id(), options.max_nodes, contacts);
+        let mut crawler = Crawler::new(self.id(), options.max_nodes, contacts);
         let ask = |contact, target| self.ask(contact, target);
         let stopped = tokio::select! {
             biased;
             () = stop => true,
-            ended = follow(&mut walk, options.parallel, ask, watch) => {
+            ended = follow(&mut crawler, options.parallel, ask, watch) => {
                 ended?;
                 false
             }
         };
-        Ok(walk.report(!self.is_read_only(), stopped, started.elapsed()))
+        Ok(crawler.report(!self.is_client(), stopped, started.elapsed()))
     }
 }
 
-/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `walk` has the
+/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler` has the
 /// partial result.
 pub(crate) async fn follow<A, Asking>(
-    walk: &mut Crawler<A>,
+    crawler: &mut Crawler<A>,
     parallel: usize,
     mut ask: impl FnMut(Contact<A>, Key) -> Asking,
     mut watch: impl FnMut(CrawlProgress),
@@ -150,7 +150,7 @@ where
     let mut asking = FuturesUnordered::new();
     loop {
         while asking.len() < parallel
-            && let Some(question) = walk.next()
+            && let Some(question) = crawler.next()
         {
             asking.push(ask(question));
         }
@@ -158,10 +158,10 @@ where
             return Ok(());
         };
         match ended {
-            Ok(told) => walk.on_told(question, told.contacts, told.took),
-            Err(NodeError::Query(why)) => walk.on_failed(question, why),
+            Ok(told) => crawler.on_told(question, told.contacts, told.took),
+            Err(NodeError::Query(why)) => crawler.on_failed(question, why),
             Err(stopped) => return Err(stopped),
         }
-        watch(walk.progress());
+        watch(crawler.progress());
     }
 }

@@ -52,7 +52,7 @@
 //! ```
 //!
 //! Chunks expire after their time to live like all records, unless a node republishes them: the one that stored them
-//! ([`FileOptions::keep`]), or any other that pins the file ([`Files::pin`]).
+//! ([`FileOptions::pin`]), or any other that pins the file ([`Files::pin`]).
 //! [`FetchOptions::repair`] and [`Files::repair`] restore missing replicas on request.
 
 mod chunks;
@@ -214,7 +214,7 @@ pub struct Repaired {
     pub stored: u64,
     /// Records that this node has newly pinned; 0 unless it pins the file
     /// ([`Files::pin`]).
-    pub kept: u64,
+    pub pinned: u64,
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
     /// Failed records that this node could not pin because its own records had reached their limits.

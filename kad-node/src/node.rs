@@ -165,7 +165,7 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Whether the node is in client mode: other nodes do not route through it, and it stores nothing for them.
     #[must_use]
-    pub fn is_read_only(&self) -> bool {
+    pub fn is_client(&self) -> bool {
         *self.inner.role.borrow() == Role::Client
     }
 
@@ -187,7 +187,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Whether the node stores records for others now.
     #[must_use]
     pub fn stores(&self) -> bool {
-        self.inner.stores && !self.is_read_only()
+        self.inner.stores && !self.is_client()
     }
 
     /// Replaces the deny-list, and returns the number of stored records that were removed because of it.
@@ -388,7 +388,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are running.
-    pub async fn hand_over(&self, within: Duration) -> Result<Option<u64>, NodeError> {
+    pub async fn hand_off(&self, within: Duration) -> Result<Option<u64>, NodeError> {
         match tokio::time::timeout(within, self.inner.engine.ask(Command::HandOff)).await {
             Ok(outcome) => match outcome?.0 {
                 Outcome::HandedOff { records } => Ok(Some(records)),

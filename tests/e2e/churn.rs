@@ -15,7 +15,7 @@ use futures::future::join_all;
 use kad_core::{Key, Keypair, Parameters};
 use kad_net::quic::QuicAddress;
 use kad_node::files::{FetchOptions, FileOptions};
-use kad_node::{Node, Peer};
+use kad_node::{Node, Peer, RoleChoice};
 use serde_json::{Value, json};
 
 use crate::check::{History, Promise, check, tally};
@@ -191,7 +191,7 @@ async fn client(doors: Vec<String>) -> Node {
         k: K,
         ..Parameters::default()
     };
-    let mut builder = Node::builder().parameters(parameters).read_only(true);
+    let mut builder = Node::builder().parameters(parameters).role(RoleChoice::Client);
     for door in doors {
         builder = builder.bootstrap(door.parse::<Peer>().unwrap());
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use kad_core::{Key, Kind, NodeId, Parameters};
-use kad_node::{Node, PutOptions};
+use kad_node::{Node, PutOptions, RoleChoice};
 use nix::sys::signal::Signal;
 
 use crate::process::{DEADLINE, Daemon};
@@ -70,7 +70,7 @@ impl Network {
         let peer = self.daemons[0].address.parse::<kad_node::Peer>().unwrap();
         let builder = Node::builder()
             .parameters(parameters)
-            .read_only(true)
+            .role(RoleChoice::Client)
             .bootstrap(peer);
         let node = builder.spawn().await.unwrap();
         tokio::time::timeout(DEADLINE, node.joined())
@@ -167,7 +167,7 @@ async fn a_daemon_that_stops_hands_its_records_over_to_the_next_closest() {
     let before = network.lacking(&keys).await;
     let (code, last) = leaving.stop(Signal::SIGTERM);
     assert_eq!(code, Some(0));
-    let given = last["handed_over"]
+    let given = last["handed_off"]
         .as_u64()
         .expect("there was time for all records");
     let after = network.lacking(&keys).await;

@@ -23,8 +23,8 @@ enum Kept {
     Undeleted,
 }
 
-fn broken(kept: Kept) -> Judge {
-    Arc::new(move |held, record, expected| match kept {
+fn broken(pinned: Kept) -> Judge {
+    Arc::new(move |held, record, expected| match pinned {
         _ if record.kind() != Kind::Mutable => judge(held, record, expected),
         Kept::First if held.is_none() => Verdict::Stored,
         Kept::Last => Verdict::Stored,
@@ -39,8 +39,8 @@ fn broken(kept: Kept) -> Judge {
 const MAX_ROUNDS: u64 = 100;
 
 /// Runs racing compare-and-swap writers and one reader on stores with a planted fault, until the fault shows.
-async fn found_out(kept: Kept) -> Vec<Violation> {
-    let world = World::new(41, 16, || Some(broken(kept))).await;
+async fn found_out(pinned: Kept) -> Vec<Violation> {
+    let world = World::new(41, 16, || Some(broken(pinned))).await;
     let writers = [2, 8].map(|node| world.client(node));
     for round in 1..=MAX_ROUNDS {
         let racing = writers.iter().enumerate();

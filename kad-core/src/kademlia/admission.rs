@@ -81,23 +81,25 @@ impl<A: Address> Kademlia<A> {
 
     /// The fewest nodes that the network is likely to have; `None` before it was measured.
     fn least_network_size(&self) -> Option<NetworkSize> {
-        let measured = self.population().filter(|population| population.samples > 0);
-        measured.map(|population| NetworkSize {
-            nodes: population.low,
-            ..population
+        let measured = self
+            .network_size()
+            .filter(|network_size| network_size.samples > 0);
+        measured.map(|network_size| NetworkSize {
+            nodes: network_size.low,
+            ..network_size
         })
     }
 
     /// This node's id, if this node stores for others.
     pub(super) fn holder(&self) -> Option<NodeId> {
-        (self.config.stores && !self.read_only).then(|| self.local_id())
+        (self.config.stores && !self.client_mode).then(|| self.local_id())
     }
 
     fn is_nowhere_near(&mut self, key: Key, least: Option<NetworkSize>) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
         let far = FAR_PER_RESULT.saturating_mul(k as u64).max(FAR_AT_LEAST);
-        if least.is_none_or(|population| population.rank(own) <= far) {
+        if least.is_none_or(|network_size| network_size.rank(own) <= far) {
             return false;
         }
         let nearest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);

@@ -40,13 +40,13 @@ impl<A: Address> Kademlia<A> {
         given: Vec<Contact<A>>,
     ) -> Lookup<A> {
         let mut config = LookupConfig::new(results, self.config.alpha, self.config.tuning.paths);
-        config.radius = self.radius_of(results as u64);
-        config.reach = self.reach_of(results as u64);
-        config.near = near;
-        config.far = far;
+        config.result_radius = self.radius_of(results as u64);
+        config.plausible_radius = self.reach_of(results as u64);
+        config.parallelism_near = near;
+        config.parallelism_far = far;
         config.eager = far == self.config.alpha;
         config.max_paths = self.config.tuning.max_paths;
-        config.usual = self.timeouts.usual(&self.config.tuning.timeouts);
+        config.median_rtt = self.timeouts.median_rtt(&self.config.tuning.timeouts);
         let bucket = self.local_id().distance(target).leading_zeros();
         if let (Some(edge), Some(deepest)) = (self.edge(), self.table.deepest()) {
             self.maintenance.note_lookup(bucket, now.monotonic, edge, deepest);
@@ -79,8 +79,8 @@ impl<A: Address> Kademlia<A> {
 
     /// The distance from any key within which this number of nodes is likely.
     fn radius_of(&self, nodes: u64) -> Distance {
-        self.population()
-            .map_or(Distance::ZERO, |population| population.radius(nodes))
+        self.network_size()
+            .map_or(Distance::ZERO, |network_size| network_size.radius(nodes))
     }
 
     /// The distance that this number of results should not exceed by much.
@@ -89,10 +89,10 @@ impl<A: Address> Kademlia<A> {
     /// the network has grown since, and their density counts: otherwise colluding peers look as dense as honest ones.
     /// That hid 2.7 % of the targets from lookups among 30 % of such peers, and now hides 1.3 %.
     fn reach_of(&self, results: u64) -> Distance {
-        let population = self.population();
-        let nodes = population.map_or(0, |population| population.nodes);
+        let network_size = self.network_size();
+        let nodes = network_size.map_or(0, |network_size| network_size.nodes);
         let has_grown = |around: &NetworkSize| around.nodes > nodes.saturating_mul(2);
-        let size = self.guess().filter(has_grown).or(population);
+        let size = self.guess().filter(has_grown).or(network_size);
         size.map_or(Distance::ZERO, |size| size.radius(results))
     }
 

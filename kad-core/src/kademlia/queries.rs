@@ -88,22 +88,22 @@ impl<A: Address> Kademlia<A> {
             Command::Store {
                 record,
                 expected,
-                keep,
+                pin,
                 enough,
             } => {
                 let lookup = self.holders_lookup(now, &record, FAR_OF_WRITES.min(self.config.alpha));
                 (
-                    self.store_task(record, expected, StoreReason::Publish { keep }, enough),
+                    self.store_task(record, expected, StoreReason::Publish { pin }, enough),
                     Some(lookup),
                 )
             }
-            Command::StoreMany { mut records, keep } => {
+            Command::StoreMany { mut records, pin } => {
                 records.truncate(MAX_BULK);
                 let policy = self.policy(MAX_BYTES_OF_BULK, OFFERED_FROM);
                 let first = records.first().map_or_else(Key::default, Record::key);
                 let (region, lookup) = self.bulk_lookup(now, first);
                 (
-                    Task::Publish(Publish::given(region, records, keep, policy)),
+                    Task::Publish(Publish::given(region, records, pin, policy)),
                     Some(lookup),
                 )
             }
@@ -357,7 +357,7 @@ impl<A: Address> Kademlia<A> {
         } else {
             self.stats.dials_limited += 1;
             query.explain(QueryError::NotAsked);
-            query.disbelieve(contact.id);
+            query.discard_address(contact.id);
         }
     }
 

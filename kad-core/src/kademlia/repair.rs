@@ -142,7 +142,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn check_stray_records(&mut self, now: Now, records: Vec<Record>, out: &mut Outbox<A>) {
         // A client is responsible for no records, and hands over those that it has.
         let segments = match self.holder() {
-            None if self.read_only => Vec::new(),
+            None if self.client_mode => Vec::new(),
             _ => self.responsibilities(),
         };
         let is_ours = |record: &Record| segments.iter().any(|segment| segment.contains(record));

@@ -119,7 +119,7 @@ impl<A: Address> Kademlia<A> {
         PlacementPolicy {
             k: self.config.k,
             me: self.holder(),
-            population: self.network_size_for_defence(),
+            network_size: self.network_size_for_defence(),
             bytes_in_flight,
             offered_from,
             enough: self.config.write_quorum(),
@@ -130,7 +130,7 @@ impl<A: Address> Kademlia<A> {
     /// [`Command::StoreMany`](crate::Command::StoreMany) stores the records of one region together.
     #[must_use]
     pub fn region_of(&self, key: Key) -> Prefix {
-        let nodes = self.population().map_or(1, |population| population.nodes);
+        let nodes = self.network_size().map_or(1, |network_size| network_size.nodes);
         let regions = (nodes.saturating_mul(2) / self.config.k.max(1) as u64).max(1);
         let bits = regions.ilog2().min(MAX_PREFIX_BITS.into()) as u8;
         Prefix::new(key.to_limbs()[0], bits)

@@ -139,7 +139,7 @@ impl<A: Address> Kademlia<A> {
                 verdicts: alloc::vec![Verdict::Wanted; entries],
                 closer: Vec::new(),
             },
-            (Response::Rejected(Rejection::ReadOnly), _) => {
+            (Response::Rejected(Rejection::ClientMode), _) => {
                 return self.fail_request(now, &request, RequestEnd::ClientMode, out);
             }
             (Response::Rejected(_), _) => {

@@ -1,6 +1,6 @@
 //! Server and client mode, of this node and of its peers.
 //!
-//! Client nodes are in no routing table. A client says so with each request, and rejects each request with *read-only*,
+//! Client nodes are in no routing table. A client says so with each request, and rejects each request with *client mode*,
 //! PINGs included. Peers remove it when they get either, so tables are right after one exchange in either direction.
 
 use alloc::vec::Vec;
@@ -12,16 +12,16 @@ use crate::timers::Timer;
 use crate::{Address, Contact, Event, NodeId, Now, Outbox, Output};
 
 impl<A: Address> Kademlia<A> {
-    pub(super) fn on_role(&mut self, now: Now, read_only: bool, out: &mut Outbox<A>) {
-        if self.read_only == read_only {
+    pub(super) fn on_role(&mut self, now: Now, client_mode: bool, out: &mut Outbox<A>) {
+        if self.client_mode == client_mode {
             return;
         }
         let stored = self.holder().is_some();
-        self.read_only = read_only;
+        self.client_mode = client_mode;
         if self.table.is_empty() {
             return;
         }
-        if !read_only {
+        if !client_mode {
             self.switch_to_server(now, out);
         } else if stored && !self.maintenance.handing {
             // The requests tell the new holders that this node is a client now.

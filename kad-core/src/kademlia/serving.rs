@@ -95,18 +95,18 @@ impl<A: Address> Kademlia<A> {
         now: Now,
         from: &Contact<A>,
         authenticated: bool,
-        read_only: bool,
+        client_mode: bool,
         out: &mut Outbox<A>,
     ) {
         self.stats.requests_received += 1;
         if !authenticated {
-            if !read_only && self.is_unverified(from) {
+            if !client_mode && self.is_unverified(from) {
                 self.probe(now, from.clone(), out);
             }
             return;
         }
         self.mark_alive(now, from);
-        if read_only {
+        if client_mode {
             self.on_client(now, from, out);
         } else if self.table.wants(from) && !self.is_duplicate(now, from) {
             self.set_mode_of(from.id, false);
@@ -123,17 +123,17 @@ impl<A: Address> Kademlia<A> {
         &mut self,
         now: Now,
         from: &Contact<A>,
-        read_only: bool,
+        client_mode: bool,
         reply_to: ReplyId,
         request: Request,
         out: &mut Outbox<A>,
     ) {
-        if read_only && matches!(request, Request::FindNode { .. } | Request::FindValue(_)) {
+        if client_mode && matches!(request, Request::FindNode { .. } | Request::FindValue(_)) {
             self.verify_contacts(now, out);
         }
         let response = match request {
             // A PONG would be taken for a sign of server mode. The peer removes this node from its table.
-            _ if self.read_only => self.reject(Rejection::ReadOnly),
+            _ if self.client_mode => self.reject(Rejection::ClientMode),
             Request::Ping => Response::Pong {
                 unix: now.unix,
                 observed: from.address.clone(),
@@ -197,18 +197,18 @@ impl<A: Address> Kademlia<A> {
             Request::Compare { mut parts } => {
                 // A peer that knows the first 64 bits of a key may ask whether its record is missing here.
                 let is_shown = |&(segment, _): &(Segment, _)| {
-                    segment.prefix.len() == MAX_PREFIX_BITS || !read_only && self.is_holder(from, segment)
+                    segment.prefix.len() == MAX_PREFIX_BITS || !client_mode && self.is_holder(from, segment)
                 };
                 let shown: Vec<bool> = parts.iter().map(is_shown).collect();
-                let mut keep = shown.iter().copied();
-                parts.retain(|_| keep.next().unwrap_or_default());
+                let mut pin = shown.iter().copied();
+                parts.retain(|_| pin.next().unwrap_or_default());
                 let pending = Pending::Compare { reply_to, shown };
                 return self.ask_store(pending, StoreOp::Compare { parts }, out);
             }
             Request::Fetch { marks, .. } if marks.is_empty() || marks.len() > MAX_RECORDS => {
                 self.reject(Rejection::Malformed)
             }
-            Request::Fetch { segment, .. } if read_only || !self.is_holder(from, segment) => {
+            Request::Fetch { segment, .. } if client_mode || !self.is_holder(from, segment) => {
                 Response::Fetched { records: Vec::new() }
             }
             Request::Fetch { segment, mut marks } => {
@@ -269,14 +269,14 @@ impl<A: Address> Kademlia<A> {
         let lost = self.pending.iter().filter(|(_, operation)| is_lost(operation));
         let lost: Vec<Handle> = lost.map(|(handle, _)| handle).take(MAX_LOST).collect();
         for handle in lost {
-            self.on_store(now, handle, StoreReply::Failed, out);
+            self.on_store_reply(now, handle, StoreReply::Failed, out);
         }
     }
 
     /// In a network of at most k nodes every response names all contacts, so a dead one would delay each client until
     /// the refresh interval is over. So a request of a client causes PINGs to contacts that were idle for a minute.
     fn verify_contacts(&mut self, now: Now, out: &mut Outbox<A>) {
-        if self.table.len() > self.config.k || self.read_only {
+        if self.table.len() > self.config.k || self.client_mode {
             return;
         }
         let silent = |entry: &Entry<'_, A>| {
@@ -378,14 +378,20 @@ impl<A: Address> Kademlia<A> {
         out.push(Output::Response { reply_to, response });
     }
 
-    pub(super) fn on_store(&mut self, now: Now, handle: Handle, reply: StoreReply, out: &mut Outbox<A>) {
+    pub(super) fn on_store_reply(
+        &mut self,
+        now: Now,
+        handle: Handle,
+        reply: StoreReply,
+        out: &mut Outbox<A>,
+    ) {
         let Some(operation) = self.pending.remove(handle) else {
             return;
         };
         match operation.pending {
             Pending::Query(query) => {
                 if let Some(asking) = self.queries.get_mut(query) {
-                    asking.on_store(reply);
+                    asking.on_store_reply(reply);
                     self.advance(now, query, out);
                 }
             }

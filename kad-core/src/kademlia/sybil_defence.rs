@@ -23,12 +23,12 @@ impl<A: Address> Kademlia<A> {
     /// a cluster, so the density around this node counts as well. An attacker who adds nodes there hides a cluster from
     /// this node alone.
     pub(super) fn network_size_for_defence(&self) -> Option<NetworkSize> {
-        let population = self.population().filter(|_| self.config.tuning.sybil_defence)?;
+        let network_size = self.network_size().filter(|_| self.config.tuning.sybil_defence)?;
         let seen = self.table.len() as u64 + 1;
         let around = self.guess().map_or(0, |guess| guess.nodes);
         Some(NetworkSize {
-            high: population.high.max(around).max(seen),
-            ..population
+            high: network_size.high.max(around).max(seen),
+            ..network_size
         })
     }
 
@@ -41,7 +41,7 @@ impl<A: Address> Kademlia<A> {
         else {
             return;
         };
-        self.stats.widened += u64::from(region.is_first_part());
+        self.stats.sybil_defences += u64::from(region.is_first_part());
         // The first part may reach beyond the region.
         let mut target = region.key();
         for _ in 0..POINTS_TRIED {

@@ -78,7 +78,7 @@ impl<A: Address> Lookup<A> {
         let counted = results + dead.take(results / 2).count();
         // 128 bits hold the first 64 of a distance times any count.
         let first = |distance: Distance| u128::from(distance.to_limbs()[0]);
-        let expected = first(self.config.reach) * counted as u128;
+        let expected = first(self.config.plausible_radius) * counted as u128;
         let end = self.check.end.map_or(0, first) * results as u128;
         // Among honest nodes one lookup in 400 reaches this far: fewer than 20 nodes where 35 are expected.
         if expected == 0 || 4 * end <= 7 * expected {
@@ -106,7 +106,7 @@ impl<A: Address> Lookup<A> {
             match self.shortlist.position(seed.contact.id) {
                 Some(index) => self.shortlist[index].path = path,
                 None => {
-                    let cost = micros(seed.rtt.unwrap_or(self.config.usual));
+                    let cost = micros(seed.rtt.unwrap_or(self.config.median_rtt));
                     self.shortlist
                         .insert(seed.contact, Namers::default(), path, Hint { cost, depth: 1 });
                 }

@@ -106,9 +106,9 @@ fn alpha_answers_without_progress_widen_to_k() {
     answer(&mut lookup, 1, 0..0);
     answer(&mut lookup, 2, 0..0);
     assert_eq!(asked(&mut lookup), [4, 5]);
-    assert!(!lookup.is_near());
+    assert!(!lookup.has_converged());
     answer(&mut lookup, 3, 0..0);
-    assert!(lookup.is_near());
+    assert!(lookup.has_converged());
     assert_eq!(asked(&mut lookup), [6, 7, 8]);
 }
 
@@ -178,7 +178,7 @@ fn a_hop_less_outweighs_a_faster_contact() {
         rtt: Some(Duration::from_millis(millis)),
     };
     let config = LookupConfig {
-        usual: Duration::from_millis(100),
+        median_rtt: Duration::from_millis(100),
         ..LookupConfig::new(4, 1, 1)
     };
     // Ten bits are two hops of 100 ms.
@@ -202,8 +202,8 @@ fn a_hop_less_outweighs_a_faster_contact() {
 fn into_the_region_all_are_asked_at_once() {
     let radius = Distance::from_limbs([0, 0, 0, 7]);
     let config = LookupConfig {
-        radius,
-        near: 8,
+        result_radius: radius,
+        parallelism_near: 8,
         ..LookupConfig::new(8, 3, 1)
     };
     let mut lookup = Lookup::new(LOCAL, TARGET, config, nodes(5..30).map(Seed::from));
@@ -268,8 +268,8 @@ fn far(n: u64) -> Contact<u32> {
 fn doubting(max_paths: usize) -> Lookup<u32> {
     let mut config = LookupConfig::new(4, 3, 1);
     config.max_paths = max_paths;
-    config.radius = Distance::from_limbs([64 << 32, 0, 0, 0]);
-    config.reach = config.radius;
+    config.result_radius = Distance::from_limbs([64 << 32, 0, 0, 0]);
+    config.plausible_radius = config.result_radius;
     Lookup::new(LOCAL, TARGET, config, (1000..1010).map(far).map(Seed::from))
 }
 
@@ -460,8 +460,8 @@ impl World {
         let mut config = LookupConfig::new(self.k, 3, self.paths);
         // In most worlds the end is in doubt, in some far too thin.
         config.max_paths = MAX_PATHS;
-        config.radius = Distance::from_limbs([u64::from(self.rolls[0]) << 47, 0, 0, 0]);
-        config.reach = config.radius;
+        config.result_radius = Distance::from_limbs([u64::from(self.rolls[0]) << 47, 0, 0, 0]);
+        config.plausible_radius = config.result_radius;
         let contact = |id: &NodeId| Contact::new(*id, 1);
         let seeds = self.ids.iter().rev().take(self.seeds).map(contact);
         let mut lookup = Lookup::new(LOCAL, self.target, config, seeds.map(Seed::from));

@@ -139,7 +139,7 @@ impl Client {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.read_only, config.stores, config.refresh) = (true, false, REFRESH);
+        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH);
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {

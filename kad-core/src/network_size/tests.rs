@@ -91,7 +91,7 @@ fn estimates(seed: u64, nodes: usize, lookups: usize) -> Vec<NetworkSize> {
         for _ in 0..10 {
             let asker = network.0[(rng.next_u64() % nodes as u64) as usize];
             let samples = network.measured(&mut rng, asker, lookups);
-            estimates.extend(samples.population(K));
+            estimates.extend(samples.network_size(K));
         }
     }
     estimates
@@ -152,14 +152,14 @@ fn a_network_that_one_lookup_sees_is_counted_exactly() {
         let mut rng = Rng::new(nodes as u64);
         let network = Network::random(&mut rng, nodes);
         let exact = nodes as u64;
-        let population = network.measured(&mut rng, network.0[0], 3).population(K);
+        let network_size = network.measured(&mut rng, network.0[0], 3).network_size(K);
         let expected = NetworkSize {
             nodes: exact,
             low: exact,
             high: exact,
             samples: 3,
         };
-        assert_eq!(population, Some(expected));
+        assert_eq!(network_size, Some(expected));
     }
     for nodes in [K + 1, K + 5, 2 * K] {
         let estimates = estimates(7, nodes, 5);
@@ -217,11 +217,11 @@ fn a_third_of_poisoned_samples_moves_the_median_no_farther_than_honest_ones_spre
             let asker = network.0[(rng.next_u64() % NODES as u64) as usize];
             let mut samples = network.measured(&mut rng, asker, MAX_SAMPLES);
             samples.nodes[..MAX_SAMPLES / 3].fill(poison);
-            let population = samples.population(K).unwrap();
-            medians.push(population.nodes);
+            let network_size = samples.network_size(K).unwrap();
+            medians.push(network_size.nodes);
             // The interval shows that something is wrong.
-            let wide = population.high - population.low > population.nodes / 2;
-            assert!(wide, "{population:?}");
+            let wide = network_size.high - network_size.low > network_size.nodes / 2;
+            assert!(wide, "{network_size:?}");
         }
         for percent in [1, 99] {
             let off = off_by(&medians, NODES, percent);
@@ -245,7 +245,7 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
             before.push(
                 network
                     .measured(&mut rng, asker, MAX_SAMPLES)
-                    .population(K)
+                    .network_size(K)
                     .unwrap()
                     .nodes,
             );
@@ -257,7 +257,7 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
             after.push(
                 network
                     .measured(&mut rng, asker, MAX_SAMPLES)
-                    .population(K)
+                    .network_size(K)
                     .unwrap()
                     .nodes,
             );
@@ -279,7 +279,7 @@ fn only_lookups_that_say_something_are_samples() {
         samples.take(Instant::ZERO, found, K, distance(1 << 60), contacts);
         samples.taken
     };
-    assert_eq!(samples.population(K), None);
+    assert_eq!(samples.network_size(K), None);
     // Lookups that found no nodes, or fewer than are known, are not samples.
     assert_eq!(take(&mut samples, 0, 0), 0);
     assert_eq!(take(&mut samples, 3, 40), 0);
@@ -313,9 +313,9 @@ fn the_oldest_sample_makes_room() {
     for found in 1..=2 * MAX_SAMPLES {
         samples.take(Instant::ZERO, found.min(K - 1), K, Distance::ZERO, 0);
     }
-    let population = samples.population(K).unwrap();
+    let network_size = samples.network_size(K).unwrap();
     assert_eq!(
-        (population.samples, population.low, population.high),
+        (network_size.samples, network_size.low, network_size.high),
         (32, 20, 20)
     );
 }
@@ -340,7 +340,7 @@ fn intervals_of_ranks_miss_the_median_in_fewer_than_one_of_twenty_cases() {
     assert_eq!(ranks, [0, 0, 0, 1, 3, 9]);
 }
 
-fn population(nodes: u64) -> NetworkSize {
+fn network_size(nodes: u64) -> NetworkSize {
     NetworkSize {
         nodes,
         low: nodes,
@@ -351,7 +351,7 @@ fn population(nodes: u64) -> NetworkSize {
 
 #[test]
 fn ranks_and_radii_of_simple_numbers() {
-    let of_1000 = population(1000);
+    let of_1000 = network_size(1000);
     assert_eq!(of_1000.rank(distance(1 << 63)), 500);
     assert_eq!(of_1000.rank(Distance::ZERO), 0);
     assert_eq!(of_1000.rank(Distance::from_limbs([u64::MAX; 4])), 999);
@@ -360,9 +360,9 @@ fn ranks_and_radii_of_simple_numbers() {
     for all in [1000, 1001, u64::MAX] {
         assert_eq!(of_1000.radius(all), Distance::from_limbs([u64::MAX; 4]));
     }
-    assert_eq!(population(0).radius(0), Distance::from_limbs([u64::MAX; 4]));
+    assert_eq!(network_size(0).radius(0), Distance::from_limbs([u64::MAX; 4]));
     assert_eq!(
-        population(u64::MAX).rank(Distance::from_limbs([u64::MAX; 4])),
+        network_size(u64::MAX).rank(Distance::from_limbs([u64::MAX; 4])),
         u64::MAX - 1
     );
 }
@@ -381,9 +381,9 @@ proptest! {
 
     #[test]
     fn a_radius_is_the_least_distance_of_its_rank(nodes in 1..u64::MAX, share in any::<u64>()) {
-        let (population, k) = (population(nodes), ((u128::from(nodes) * u128::from(share)) >> 64) as u64);
-        let radius = population.radius(k);
-        prop_assert_eq!(population.rank(radius), k);
+        let (network_size, k) = (network_size(nodes), ((u128::from(nodes) * u128::from(share)) >> 64) as u64);
+        let radius = network_size.radius(k);
+        prop_assert_eq!(network_size.rank(radius), k);
         let mut less = radius.to_limbs();
         for limb in less.iter_mut().rev() {
             let borrow;
@@ -392,12 +392,12 @@ proptest! {
                 break;
             }
         }
-        prop_assert!(k == 0 || population.rank(Distance::from_limbs(less)) < k);
+        prop_assert!(k == 0 || network_size.rank(Distance::from_limbs(less)) < k);
     }
 
     #[test]
     fn ranks_grow_with_distance(nodes in any::<u64>(), a in any_distance(), b in any_distance()) {
-        let ranks = (population(nodes).rank(a), population(nodes).rank(b));
+        let ranks = (network_size(nodes).rank(a), network_size(nodes).rank(b));
         prop_assert!(a.cmp(&b) == ranks.0.cmp(&ranks.1) || ranks.0 == ranks.1);
         prop_assert!(ranks.0 <= nodes);
     }
@@ -411,9 +411,9 @@ proptest! {
         for (found, distance, contacts) in found {
             samples.take(Instant::ZERO, found, k, distance, contacts);
         }
-        if let Some(population) = samples.population(k) {
-            prop_assert!(population.low <= population.nodes && population.nodes <= population.high);
-            prop_assert!((1..=32).contains(&population.samples));
+        if let Some(network_size) = samples.network_size(k) {
+            prop_assert!(network_size.low <= network_size.nodes && network_size.nodes <= network_size.high);
+            prop_assert!((1..=32).contains(&network_size.samples));
         }
     }
 }

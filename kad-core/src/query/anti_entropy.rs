@@ -408,7 +408,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         false
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         let (direction, id) = (self.direction, self.storing.take());
         let visit = self.visits.iter_mut().find(|visit| Some(visit.peer.id) == id);
         let Some(visit) = visit else { return };

@@ -133,7 +133,7 @@ impl<A: Address> QueryTask<A> for FindNode {
         Ok(closer.into())
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         let Some(search) = &mut self.peer_record else {
             return;
         };

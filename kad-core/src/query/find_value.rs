@@ -333,7 +333,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         false
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         self.local = Local::Answered;
         if let StoreReply::Found { found, .. } = reply {
             // Records that do not fit would be a bug of the driver, and are ignored.

@@ -170,7 +170,7 @@ impl<A: Address> QueryTask<A> for TakeOffer<A> {
         false
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         if let Some(value) = self.values.iter_mut().find(|value| value.state == State::Reading) {
             return value.on_found(match reply {
                 StoreReply::Found { found, .. } => found,

@@ -28,7 +28,7 @@ pub(crate) struct PlacementPolicy {
     /// This node's id, if this node stores for others.
     pub(crate) me: Option<NodeId>,
     /// The estimated size of the network, to detect Sybil clusters.
-    pub(crate) population: Option<NetworkSize>,
+    pub(crate) network_size: Option<NetworkSize>,
     /// No further STORE is sent while this number of bytes is in flight to the nodes of a region, because they fill the
     /// queue of a slow uplink and delay everything else.
     pub(crate) bytes_in_flight: usize,
@@ -246,7 +246,7 @@ impl<A: Address> RegionPlacement<A> {
         nearest.sort_unstable_by_key(|&node| self.distance(node, key));
         nearest.truncate(self.policy.k);
         let distances = nearest.iter().map(|&node| self.distance(node, key));
-        if Region::new(key, self.policy.k, self.policy.population).is_clustered(distances) {
+        if Region::new(key, self.policy.k, self.policy.network_size).is_clustered(distances) {
             self.records[place].progress = Progress::Alone;
             return;
         }

@@ -61,8 +61,8 @@ pub(crate) struct Publish<A> {
     reason = "a node has a few of these queries at a time"
 )]
 enum Origin {
-    /// The application gives them. With `keep` this node keeps them as its own.
-    Application { keep: bool },
+    /// The application gives them. With `pin` this node keeps them as its own.
+    Application { pin: bool },
     /// This node's store has them.
     Due(Republish),
 }
@@ -140,12 +140,12 @@ impl Republish {
 
 impl<A: Address> Publish<A> {
     /// Publishes records of the application, and first those of a region.
-    pub(crate) fn given(region: Prefix, records: Vec<Record>, keep: bool, policy: PlacementPolicy) -> Self {
-        let state = match keep {
+    pub(crate) fn given(region: Prefix, records: Vec<Record>, pin: bool, policy: PlacementPolicy) -> Self {
+        let state = match pin {
             true => State::Keeping,
             false => State::LookingUp,
         };
-        let mut task = Self::new(Origin::Application { keep }, region, state, policy);
+        let mut task = Self::new(Origin::Application { pin }, region, state, policy);
         records.into_iter().for_each(|record| task.placement.add(record));
         task
     }
@@ -186,9 +186,9 @@ impl<A: Address> Publish<A> {
     pub(crate) fn republishes(&self, key: Key) -> bool {
         match &self.origin {
             Origin::Due(_) => self.region.contains(key),
-            Origin::Application { keep } => {
+            Origin::Application { pin } => {
                 let mut records = self.placement.records().iter();
-                *keep && records.any(|held| held.record.key() == key)
+                *pin && records.any(|held| held.record.key() == key)
             }
         }
     }
@@ -208,16 +208,16 @@ impl<A: Address> Publish<A> {
         let entries = entries.collect();
         self.storing = places;
         match self.origin {
-            Origin::Application { keep: false } => QueryAction::PutOthers { entries, from: None },
-            Origin::Application { keep: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
+            Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
+            Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
         }
     }
 
     /// Whether this node's store has to note a record when all of its nodes have replied.
     fn must_note(&self, held: &PlacedRecord<A>) -> bool {
         match self.origin {
-            Origin::Application { keep: true } => held.is_stored(),
-            Origin::Application { keep: false } => held.is_ours,
+            Origin::Application { pin: true } => held.is_stored(),
+            Origin::Application { pin: false } => held.is_ours,
             Origin::Due(_) => true,
         }
     }
@@ -411,7 +411,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         false
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         if self.state == State::Reading {
             return self.on_page(match reply {
                 StoreReply::Due(page) => page,
@@ -452,7 +452,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
 
     /// The result for each record of the application; `None` if no node has any.
     fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
-        let Origin::Application { keep } = self.origin else {
+        let Origin::Application { pin } = self.origin else {
             return None;
         };
         let placement = |held: &PlacedRecord<A>| {
@@ -461,7 +461,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 holders,
                 refused,
                 local: held.is_ours && held.is_stored(),
-                kept: held.stored.filter(|_| keep),
+                pinned: held.stored.filter(|_| pin),
                 alone: matches!(held.progress, Progress::Open | Progress::Alone),
             }
         };

@@ -36,18 +36,18 @@ const NEVER_A_CLUSTER: usize = 6;
 pub(crate) struct Region {
     key: Key,
     k: usize,
-    population: Option<NetworkSize>,
+    network_size: Option<NetworkSize>,
     /// Parts that were looked up.
     parts: u32,
 }
 
 impl Region {
     /// The region of a key in a network of this size. Without a size no nodes are a cluster.
-    pub(crate) const fn new(key: Key, k: usize, population: Option<NetworkSize>) -> Self {
+    pub(crate) const fn new(key: Key, k: usize, network_size: Option<NetworkSize>) -> Self {
         Self {
             key,
             k,
-            population,
+            network_size,
             parts: 0,
         }
     }
@@ -88,12 +88,12 @@ impl Region {
     /// deviation of the square root of n. It is implausible if it is 2.25 deviations less even in the largest network
     /// that is likely. That happens in one of a thousand lookups of twenty honest nodes, and never for up to six nodes.
     fn is_cluster(&self, nodes: u64, distance: Distance) -> bool {
-        let Some(population) = self.population else {
+        let Some(network_size) = self.network_size else {
             return false;
         };
         let largest = NetworkSize {
-            nodes: population.high,
-            ..population
+            nodes: network_size.high,
+            ..network_size
         };
         largest.rank(distance) < nodes.saturating_sub((nodes * 81 / 16).isqrt())
     }
@@ -115,7 +115,9 @@ impl Region {
     /// Whether a node holds the record besides the k nearest: it is in the region and not within the cluster.
     pub(crate) fn wants(&self, id: NodeId) -> bool {
         let distance = id.distance(self.key);
-        let expected = self.population.map_or(0, |population| population.rank(distance));
+        let expected = self
+            .network_size
+            .map_or(0, |network_size| network_size.rank(distance));
         distance <= self.radius() && expected > 0
     }
 
@@ -125,8 +127,8 @@ impl Region {
     }
 
     pub(crate) fn radius(&self) -> Distance {
-        self.population
-            .map_or(Distance::ZERO, |population| population.radius(self.k as u64))
+        self.network_size
+            .map_or(Distance::ZERO, |network_size| network_size.radius(self.k as u64))
     }
 
     pub(crate) const fn key(&self) -> Key {

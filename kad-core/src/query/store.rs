@@ -39,8 +39,8 @@ pub(crate) struct StoreTask<A> {
 /// Why a record is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreReason {
-    /// The application publishes it; `keep` makes it the node's own.
-    Publish { keep: bool },
+    /// The application publishes it; `pin` makes it the node's own.
+    Publish { pin: bool },
     /// The node publishes its own record again, and notes when it is due next.
     Replicate,
     /// Holders of an older version get the newest.
@@ -118,7 +118,7 @@ impl<A: Address> StoreTask<A> {
     /// Whether a contact that has not answered yet gets the record at once. Near a Sybil cluster it gets a FIND_NODE
     /// first, because most contacts that the cluster names do not exist or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
-        let arrived = lookup.is_near() || lookup.is_in_region(id);
+        let arrived = lookup.has_converged() || lookup.is_in_region(id);
         arrived && !self.region.is_wide() && !self.region.has_clustered_candidates(lookup)
     }
 
@@ -140,8 +140,8 @@ impl<A: Address> StoreTask<A> {
         });
         if self.local == Local::Unasked {
             let own = match self.role {
-                StoreReason::Publish { keep: true } | StoreReason::Replicate => Some(true),
-                StoreReason::Publish { keep: false } => self.counts.then_some(false),
+                StoreReason::Publish { pin: true } | StoreReason::Replicate => Some(true),
+                StoreReason::Publish { pin: false } => self.counts.then_some(false),
                 StoreReason::Repair => None,
             };
             if let Some(own) = own {
@@ -247,7 +247,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         };
         // This node's copy is written at once, before an early end of the query. With `expected` the nearest nodes
         // decide first.
-        if self.role == (StoreReason::Publish { keep: true })
+        if self.role == (StoreReason::Publish { pin: true })
             && self.local == Local::Unasked
             && self.expected.is_none()
         {
@@ -293,7 +293,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         true
     }
 
-    fn on_store(&mut self, reply: StoreReply) {
+    fn on_store_reply(&mut self, reply: StoreReply) {
         let verdict = match reply {
             StoreReply::Put(verdicts) => verdicts.first().copied(),
             _ => None,
@@ -316,9 +316,9 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             true => lookup.is_among_nearest(id),
             false => lookup.is_among_nearest_in_time(id),
         };
-        let kept = self.role != (StoreReason::Publish { keep: true }) || self.is_noted();
+        let pinned = self.role != (StoreReason::Publish { pin: true }) || self.is_noted();
         let holders = self.replicas.holders().filter(|holder| counts(holder.id));
-        kept && holders.count() >= self.enough
+        pinned && holders.count() >= self.enough
     }
 
     /// A few responses do not show whether the others are late.
@@ -332,8 +332,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
 
     fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
         let local = self.is_noted() && self.counts;
-        let kept = match (self.role, self.local) {
-            (StoreReason::Publish { keep: true }, Local::Answered(said)) => said,
+        let pinned = match (self.role, self.local) {
+            (StoreReason::Publish { pin: true }, Local::Answered(said)) => said,
             _ => None,
         };
         let (holders, refused) = self.replicas.replies();
@@ -341,7 +341,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         anybody.then_some(Outcome::Stored {
             holders,
             local,
-            kept,
+            pinned,
             refused,
         })
     }

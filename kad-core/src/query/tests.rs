@@ -71,10 +71,10 @@ impl World {
         self.record.key()
     }
 
-    fn population() -> NetworkSize {
-        let mut population = NetworkSize::guess(1, Distance::from_limbs([u64::MAX; 4]));
-        (population.nodes, population.low, population.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
-        population
+    fn network_size() -> NetworkSize {
+        let mut network_size = NetworkSize::guess(1, Distance::from_limbs([u64::MAX; 4]));
+        (network_size.nodes, network_size.low, network_size.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
+        network_size
     }
 
     /// The contacts that a node returns as nearest to a point.
@@ -93,9 +93,9 @@ impl World {
 
     fn lookup(&mut self, target: Key) -> Lookup<u32> {
         let mut config = LookupConfig::new(K, 3, 1);
-        config.radius = Self::population().radius(K as u64);
-        config.reach = config.radius;
-        config.near = K;
+        config.result_radius = Self::network_size().radius(K as u64);
+        config.plausible_radius = config.result_radius;
+        config.parallelism_near = K;
         let first = (self.rng.next_u64() % (NODES / 2)) as usize;
         let seeds = self.honest[first..first + K].iter();
         let seeds = seeds.map(|&id| Seed::from(Contact::new(id, 0)));
@@ -123,7 +123,7 @@ impl World {
                     query.requests.push(handle);
                     under_way.push_back((handle, contact, request));
                 }
-                QueryAction::Get(_) => query.on_store(StoreReply::Found {
+                QueryAction::Get(_) => query.on_store_reply(StoreReply::Found {
                     found: Vec::new(),
                     next: None,
                 }),
@@ -195,13 +195,13 @@ impl World {
         })
     }
 
-    fn put(&mut self, population: Option<NetworkSize>) -> Deeds {
-        let region = Region::new(self.key(), K, population);
-        let role = StoreReason::Publish { keep: false };
+    fn put(&mut self, network_size: Option<NetworkSize>) -> Deeds {
+        let region = Region::new(self.key(), K, network_size);
+        let role = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             k: K,
             me: None,
-            population,
+            network_size,
             bytes_in_flight: usize::MAX,
             offered_from: usize::MAX,
             enough: K,
@@ -210,7 +210,7 @@ impl World {
         self.run(Task::Store(task)).0
     }
 
-    fn get(&mut self, read: Read, population: Option<NetworkSize>) -> (Deeds, usize) {
+    fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Deeds, usize) {
         let ask = FindValue {
             key: self.key(),
             kind: Kind::Immutable,
@@ -218,7 +218,7 @@ impl World {
             after: None,
             want: Want::Record,
         };
-        let region = Region::new(self.key(), K, population);
+        let region = Region::new(self.key(), K, network_size);
         let task = FindValueTask::new(ask, read, region);
         match self.run(Task::FindValue(task)) {
             (deeds, Ok(Outcome::Found { records, .. })) => (deeds, records.len()),
@@ -241,14 +241,14 @@ proptest! {
     #[test]
     fn a_record_gets_past_a_sybil_cluster_and_is_found_behind_it(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
-        let put = world.put(Some(World::population()));
+        let put = world.put(Some(World::network_size()));
         prop_assert!((1..=4).contains(&put.parts), "{} parts", put.parts);
         prop_assert!(put.stores.iter().all(|id| !world.made_up.contains(id)), "a made-up contact was sent it");
         prop_assert!(put.stores.len() <= K * 5 / 2, "{} stores", put.stores.len());
-        let radius = World::population().radius(K as u64);
+        let radius = World::network_size().radius(K as u64);
         let region = world.honest.iter().filter(|id| id.distance(world.key()) <= radius).count();
         prop_assert!(world.holders.len() * 2 >= region, "{} honest holders of {region}", world.holders.len());
-        let (read, found) = world.get(Read::First, Some(World::population()));
+        let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!(found, 1);
         prop_assert!(read.requests <= 12 * K, "{} requests", read.requests);
     }
@@ -263,22 +263,22 @@ proptest! {
     #[test]
     fn among_honest_nodes_a_record_goes_to_the_nearest_and_to_few_others(seed: u64) {
         let mut world = World::new(seed, 0);
-        let put = world.put(Some(World::population()));
+        let put = world.put(Some(World::network_size()));
         prop_assert_eq!(world.honest_holders(K), K);
         // A few in a hundred thousand keys lie in the middle of a dense cluster by chance.
         prop_assume!(put.parts == 0);
         prop_assert!(put.stores.len() <= 2 * K, "{} stores", put.stores.len());
-        let (read, found) = world.get(Read::First, Some(World::population()));
+        let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!((found, read.parts), (1, 0));
     }
 
     #[test]
     fn a_read_that_finds_nothing_behind_a_sybil_cluster_terminates(seed: u64, sybils in K..=3 * K) {
         let mut world = World::new(seed, sybils);
-        let (read, found) = world.get(Read::First, Some(World::population()));
+        let (read, found) = world.get(Read::First, Some(World::network_size()));
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
-        let (census, _) = world.get(Read::Census, Some(World::population()));
+        let (census, _) = world.get(Read::Census, Some(World::network_size()));
         prop_assert_eq!(census.parts, 0, "a census asks the nearest and nobody else");
     }
 }

@@ -107,7 +107,7 @@ impl TimeoutEstimator {
     }
 
     /// The median response time of unknown peers.
-    pub(crate) fn usual(&self, config: &RequestTimeouts) -> Duration {
+    pub(crate) fn median_rtt(&self, config: &RequestTimeouts) -> Duration {
         match self.seen {
             0 => config.initial / 8,
             _ => self.unknown_median.get(),
@@ -172,7 +172,7 @@ impl TimeoutEstimator {
             // One value is enough, and another peer may have it sooner: a hedge costs a request only if the value has
             // not come by then.
             Asked::FindValue(_) => {
-                let twice = (2 * self.usual(config)).max(config.hedge_floor);
+                let twice = (2 * self.median_rtt(config)).max(config.hedge_floor);
                 Deadlines {
                     hedge: hedge.min(twice),
                     abandon,
@@ -188,11 +188,11 @@ impl TimeoutEstimator {
         if self.is_young() {
             // A hedge costs one request, so a few responses are enough to choose when; to continue without the response
             // takes more evidence.
-            let usual = match self.seen {
+            let median_rtt = match self.seen {
                 0 => Duration::MAX,
                 _ => HEDGED_AFTER * self.unknown_median.get() + config.hedge_floor,
             };
-            return (usual.min(config.initial / 4), config.initial);
+            return (median_rtt.min(config.initial / 4), config.initial);
         }
         let most = self.unknown.get();
         (

@@ -33,7 +33,7 @@ pub struct Datagrams<A> {
     keypair: Keypair,
     session: u64,
     /// Whether the node is in client mode; set it before [`Input::Role`] changes that of the core.
-    pub read_only: bool,
+    pub client_mode: bool,
     /// The core ends each of these by a response or a cancellation.
     requests: BTreeMap<RequestId, (NodeId, Request, Instant)>,
     /// The core answers each of these once.
@@ -49,7 +49,7 @@ impl<A: EncodeAddress> Datagrams<A> {
             codec,
             keypair,
             session,
-            read_only: false,
+            client_mode: false,
             requests: BTreeMap::new(),
             replies: BTreeMap::new(),
             next_reply: 0,
@@ -60,7 +60,7 @@ impl<A: EncodeAddress> Datagrams<A> {
     pub fn encode(&mut self, now: Now, output: Output<A>) -> Option<(A, Vec<u8>)> {
         let (to, nonce, frame) = match output {
             Output::Request { id, to, request } => {
-                let frame = self.codec.encode_request(now.unix, self.read_only, &request);
+                let frame = self.codec.encode_request(now.unix, self.client_mode, &request);
                 self.requests.insert(id, (to.id, request, now.monotonic));
                 (to, self.nonce(id), frame)
             }
@@ -117,7 +117,7 @@ impl<A: EncodeAddress> Datagrams<A> {
         Ok(Input::Request {
             from,
             authenticated: true,
-            read_only: message.read_only,
+            client_mode: message.client_mode,
             reply_to,
             request: message.request,
         })

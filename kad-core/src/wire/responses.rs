@@ -90,7 +90,7 @@ const REJECTIONS: [Rejection; 5] = [
     Rejection::Unsupported,
     Rejection::Busy,
     Rejection::Malformed,
-    Rejection::ReadOnly,
+    Rejection::ClientMode,
     Rejection::StoresNothing,
 ];
 

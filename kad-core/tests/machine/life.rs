@@ -127,7 +127,7 @@ impl Choices<'_> {
             3 => Command::Store {
                 record: self.record(),
                 expected: [None, Some(0)][self.below(2)],
-                keep: self.below(2) == 0,
+                pin: self.below(2) == 0,
                 enough: [1, 15, usize::MAX][self.below(3)],
             },
             4 => Command::Bootstrap {
@@ -142,7 +142,7 @@ impl Choices<'_> {
                 records: (0..[0, 1, 3, 300][self.below(4)])
                     .map(|_| self.record())
                     .collect(),
-                keep: self.below(2) == 0,
+                pin: self.below(2) == 0,
             },
             _ => Command::Ping {
                 contact: self.contact(),
@@ -269,7 +269,7 @@ impl Choices<'_> {
             _ => Response::Rejected(
                 [
                     Rejection::Busy,
-                    Rejection::ReadOnly,
+                    Rejection::ClientMode,
                     Rejection::Malformed,
                     Rejection::Unsupported,
                 ][self.below(4)],
@@ -325,7 +325,7 @@ impl Choices<'_> {
             ..Parameters::default()
         });
         config.tuning.paths = 1 + self.below(3);
-        config.read_only = self.below(4) == 0;
+        config.client_mode = self.below(4) == 0;
         config.max_queries = [1, 4, 256][self.below(3)];
         config.tuning.max_pending_requests = [0, 2, 1024][self.below(3)];
         let spans = [
@@ -382,7 +382,7 @@ impl Driven {
             3 | 4 => Input::Request {
                 from: choices.contact(),
                 authenticated: true,
-                read_only: choices.below(5) == 0,
+                client_mode: choices.below(5) == 0,
                 reply_to: ReplyId(self.next_id()),
                 request: choices.request(),
             },
@@ -437,7 +437,7 @@ impl Driven {
                 return;
             }
             11 => Input::Role {
-                read_only: choices.below(2) == 0,
+                client_mode: choices.below(2) == 0,
             },
             _ => {
                 let pause = [0, 1_000, 500_000, 5_000_000, 4_000_000_000][choices.below(5)];

@@ -94,7 +94,7 @@ fn knock(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
     driven.feed(Input::Request {
         from,
         authenticated: true,
-        read_only: false,
+        client_mode: false,
         reply_to,
         request,
     })
@@ -241,7 +241,7 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
         let mut todo = driven.feed(Input::Request {
             from: copy,
             authenticated: true,
-            read_only: true,
+            client_mode: true,
             reply_to,
             request,
         });
@@ -251,7 +251,7 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
         while let Some(output) = todo.pop() {
             match output {
                 Output::Request { id, to, .. } if to.id == original.id => {
-                    let (response, rtt) = (Response::Rejected(Rejection::ReadOnly), None);
+                    let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
                     todo.extend(driven.feed(Input::Response { id, response, rtt }));
                 }
                 Output::Event(Event::ContactMoved { from, to }) => {
@@ -279,7 +279,7 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
     let _ = driven.feed(Input::Request {
         from: Contact::new(contact.id, 9007),
         authenticated: true,
-        read_only: true,
+        client_mode: true,
         reply_to,
         request,
     });
@@ -376,7 +376,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
         let mut todo = driven.feed(Input::Request {
             from,
             authenticated: true,
-            read_only: false,
+            client_mode: false,
             reply_to,
             request,
         });

@@ -154,7 +154,7 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
     let (unix, observed) = (Now::default().unix, SocketAddr::from(([10, 0, 0, 1], 1)));
     let refused = [
         rejected(Rejection::Busy),
-        rejected(Rejection::ReadOnly),
+        rejected(Rejection::ClientMode),
         rejected(Rejection::Unsupported),
         Response::Pong { unix, observed },
     ];

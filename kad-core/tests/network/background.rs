@@ -69,12 +69,12 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     let mut config = Config::default();
     config.tuning.max_pending_requests = 16;
     let mut world = Simulation::joined(802, 30, &config);
-    let kept = immutable(b"kept", world.unix(), DAY);
-    put(&mut world, 5, &kept, true);
+    let pinned = immutable(b"kept", world.unix(), DAY);
+    put(&mut world, 5, &pinned, true);
     // It loses what it is asked for ten minutes: scans for due records, and more reads than may wait.
     world.nodes[5].has_mute_store = true;
     let ask = FindValue {
-        key: kept.key(),
+        key: pinned.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
@@ -93,7 +93,7 @@ fn a_store_that_lost_replies_is_asked_again_and_keeps_no_peer_waiting() {
     );
     // Others do not renew it.
     world.run_for(2 * DAY);
-    assert!(holds(&world, 20, &kept) || (0..30).filter(|&node| holds(&world, node, &kept)).count() > 15);
+    assert!(holds(&world, 20, &pinned) || (0..30).filter(|&node| holds(&world, node, &pinned)).count() > 15);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     let slow = *world.nearest(records[0].key()).get(3).expect("sixty nodes");
     // Less than a STORE may take.
     world.nodes[slow as usize].remote = Duration::from_secs(3);
-    let command = Command::StoreMany { records, keep: false };
+    let command = Command::StoreMany { records, pin: false };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
     let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(writer, command) else {
         panic!("nothing was stored");
@@ -208,7 +208,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records = (0..20).map(value).collect();
-        let (outcome, effort) = world.ask(9, Command::StoreMany { records, keep: false });
+        let (outcome, effort) = world.ask(9, Command::StoreMany { records, pin: false });
         let Ok(Outcome::StoredMany { placements }) = outcome else {
             panic!("nothing was stored");
         };

@@ -25,7 +25,7 @@ fn put_many(
     world: &mut Simulation,
     node: u32,
     records: &[Record],
-    keep: bool,
+    pin: bool,
 ) -> (Vec<Placement<u32>>, Vec<QueryStats>) {
     let mut regions: BTreeMap<Prefix, Vec<usize>> = BTreeMap::new();
     for (place, record) in records.iter().enumerate() {
@@ -38,7 +38,7 @@ fn put_many(
     for places in regions.into_values() {
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&place| records[place].clone()).collect();
-            let command = Command::StoreMany { records, keep };
+            let command = Command::StoreMany { records, pin };
             let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
                 panic!("nothing was stored");
             };
@@ -131,7 +131,7 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     let records = values(&world, 100);
     let command = Command::StoreMany {
         records: records.clone(),
-        keep: false,
+        pin: false,
     };
     let query = world.command(7, command);
     let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.shelf.len()).sum() };
@@ -161,25 +161,25 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
     assert!(
         placements
             .iter()
-            .all(|placement| placement.kept == Some(Verdict::Failed))
+            .all(|placement| placement.pinned == Some(Verdict::Failed))
     );
     assert!(placements.iter().any(|placement| !placement.holders.is_empty()));
-    for keep in [true, false] {
+    for pin in [true, false] {
         let command = Command::Store {
             record: records[0].clone(),
             expected: None,
-            keep,
+            pin,
             enough: 5,
         };
-        let Ok(Outcome::Stored { holders, kept, .. }) = world.ask(7, command).0 else {
+        let Ok(Outcome::Stored { holders, pinned, .. }) = world.ask(7, command).0 else {
             panic!("nothing was stored");
         };
         assert!(holders.len() >= 5);
-        assert_eq!(kept, keep.then_some(Verdict::Failed));
+        assert_eq!(pinned, pin.then_some(Verdict::Failed));
     }
     world.nodes[7].shelf.broken = false;
     let (placements, _) = put_many(&mut world, 7, &records, true);
-    let is_kept = |placement: &Placement<u32>| placement.kept.is_some_and(|said| said.is_acknowledgement());
+    let is_kept = |placement: &Placement<u32>| placement.pinned.is_some_and(|said| said.is_acknowledgement());
     assert!(placements.iter().all(is_kept));
 }
 
@@ -231,14 +231,14 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
     let records = values(&world, 150);
     let (placements, _) = put_many(&mut world, 7, &records, true);
     assert!(placements.iter().all(|placement| placement.holders.len() >= 19));
-    let kept = |world: &Simulation| {
+    let pinned = |world: &Simulation| {
         let shelf = &world.nodes[7].shelf;
         records
             .iter()
             .filter(|record| shelf.get(&record.slot()).is_some_and(|held| held.own))
             .count()
     };
-    assert_eq!(kept(&world), 150);
+    assert_eq!(pinned(&world), 150);
     let soon = |world: &Simulation| soon_due(world, 7, &records);
     assert_eq!(soon(&world), 0);
 
@@ -265,7 +265,7 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
     let records = values(&world, 100);
     let command = Command::StoreMany {
         records: records.clone(),
-        keep: false,
+        pin: false,
     };
     let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
         panic!("nothing was stored");
@@ -286,7 +286,7 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
     let told = world.nodes[3]
         .machine
         .machine()
-        .population()
+        .network_size()
         .map(|found| found.nodes);
     assert!(told < Some(300), "{told:?}");
     let records = values(&world, 300);
@@ -314,7 +314,7 @@ fn a_sweep_in_a_network_that_has_grown_since_reaches_all_holders() {
     let told = world.nodes[3]
         .machine
         .machine()
-        .population()
+        .network_size()
         .map(|found| found.nodes);
     assert!(told < Some(250), "{told:?}");
     let records = values(&world, 60);
@@ -344,7 +344,7 @@ fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once(
     assert_eq!(efforts[0].requests, 0);
     let command = Command::StoreMany {
         records: Vec::new(),
-        keep: true,
+        pin: true,
     };
     let (outcome, _) = world.ask(0, command);
     let placements = Vec::new();
@@ -355,7 +355,7 @@ fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once(
 fn a_bulk_that_is_cancelled_stores_no_more() {
     let mut world = Simulation::joined(607, 60, &Config::default());
     let records = values(&world, 200);
-    let command = Command::StoreMany { records, keep: false };
+    let command = Command::StoreMany { records, pin: false };
     let (_, query) = world.command(7, command);
     let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.shelf.len()).sum() };
     while copies(&world) == 0 {
@@ -370,11 +370,11 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
 /// How often a node of ten stores each of its records in a day after the first time, if some others are of this kind.
 fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
     let mut world = Simulation::new(seed);
-    let (usual, config) = (Arc::new(Config::default()), Arc::new(config.clone()));
+    let (median_rtt, config) = (Arc::new(Config::default()), Arc::new(config.clone()));
     for node in 0..10 {
         let id = world.dice.key().to_node_id();
         let is_odd = odd.contains(&node);
-        world.add(id, if is_odd { &config } else { &usual });
+        world.add(id, if is_odd { &config } else { &median_rtt });
         world.nodes[node as usize].shelf.full = is_odd && full;
     }
     world.join_all();
@@ -389,13 +389,13 @@ fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
 
 #[test]
 fn a_record_that_some_refuse_for_good_is_stored_again_no_more_often_than_others() {
-    let usual = Config::default();
+    let median_rtt = Config::default();
     let mut idle = Config::default();
     idle.stores = false;
-    assert!(repetitions(611, &[], &usual, false) <= 2);
+    assert!(repetitions(611, &[], &median_rtt, false) <= 2);
     let idle = repetitions(611, &[3], &idle, false);
     assert!(idle <= 2, "{idle} times with one that stores nothing");
-    let full = repetitions(611, &[3, 5], &usual, true);
+    let full = repetitions(611, &[3, 5], &median_rtt, true);
     assert!(full <= 2, "{full} times with two that are full");
 }
 
@@ -409,9 +409,9 @@ fn a_record_that_no_peer_accepts_is_offered_again_every_few_hours() {
 #[test]
 fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended() {
     let records_of = |world: &Simulation| values(world, 200);
-    let keep = |world: &mut Simulation, records: &[Record]| {
+    let pin = |world: &mut Simulation, records: &[Record]| {
         let records = records.to_vec();
-        world.command(7, Command::StoreMany { records, keep: true })
+        world.command(7, Command::StoreMany { records, pin: true })
     };
     // No peer is left.
     let mut world = Simulation::joined(613, 40, &Config::default());
@@ -419,14 +419,14 @@ fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended()
         .filter(|&node| node != 7)
         .for_each(|node| world.kill(node));
     let records = records_of(&world);
-    let query = keep(&mut world, &records);
+    let query = pin(&mut world, &records);
     let _ = world.wait(query);
     assert_eq!(soon_due(&world, 7, &records), 200);
 
     // The caller stops waiting for it.
     let mut world = Simulation::joined(614, 40, &Config::default());
     let records = records_of(&world);
-    let (_, query) = keep(&mut world, &records);
+    let (_, query) = pin(&mut world, &records);
     while soon_due(&world, 7, &records) < 200 {
         world.run_for(Duration::from_millis(1));
         assert!(!world.nodes[7].machine.running().is_empty());

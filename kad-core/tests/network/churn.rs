@@ -168,7 +168,7 @@ fn in_a_small_network_a_client_that_asks_has_the_dead_found() {
     world.kill(dead);
     world.run_for(Duration::from_secs(120));
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let id = world.dice.key().to_node_id();
     let client = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];

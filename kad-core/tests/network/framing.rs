@@ -111,7 +111,7 @@ impl World {
     /// Whether a client that starts with these contacts finds a value, and how long that takes.
     fn finds(&mut self, contacts: Vec<Contact<Sockets>>, record: &Record) -> (bool, Duration) {
         let mut config = few_holders();
-        config.read_only = true;
+        config.client_mode = true;
         let mut now = Now {
             monotonic: Instant::from_micros(1_000_000),
             unix: UnixTime::from_secs(BEGINNING),

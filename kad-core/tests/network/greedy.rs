@@ -36,13 +36,13 @@ impl Node {
         self.core.handle(self.now, input, &mut self.out);
     }
 
-    fn receive(&mut self, from: Peer, read_only: bool, request: Request) {
+    fn receive(&mut self, from: Peer, client_mode: bool, request: Request) {
         self.replies += 1;
         let reply_to = ReplyId(self.replies);
         self.handle(Input::Request {
             from,
             authenticated: true,
-            read_only,
+            client_mode,
             reply_to,
             request,
         });
@@ -230,13 +230,13 @@ fn requests_with_a_forged_id_neither_remove_nor_move_its_contact_and_store_nothi
     node.pong(id);
     node.outputs();
     let store = Request::Store { entries: Vec::new() };
-    for (reply, (from, read_only, request)) in
+    for (reply, (from, client_mode, request)) in
         (100..).zip([(victim, true, Request::Ping), (peer(1, 2), false, store)])
     {
         node.handle(Input::Request {
             from,
             authenticated: false,
-            read_only,
+            client_mode,
             reply_to: ReplyId(reply),
             request,
         });

@@ -40,7 +40,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
         let command = Command::Store {
             record: record.clone(),
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         let Ok(Outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
@@ -91,7 +91,7 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
         let command = Command::Store {
             record: record.clone(),
             expected: None,
-            keep: true,
+            pin: true,
             enough: usize::MAX,
         };
         let _ = world.ask(0, command);

@@ -148,7 +148,7 @@ fn bootstrap_from_the_dead_ends_unanswered() {
 fn a_node_in_client_mode_enters_no_routing_table() {
     let mut world = Simulation::joined(61, 40, &Config::default());
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let config = Arc::new(config);
     let first = world.contact(0);
     for _ in 0..5 {
@@ -175,12 +175,12 @@ fn a_node_in_client_mode_enters_no_routing_table() {
 }
 
 #[test]
-fn a_contact_that_turns_read_only_is_dropped_at_once() {
+fn a_contact_that_becomes_a_client_is_dropped_at_once() {
     let mut world = Simulation::joined(62, 5, &Config::default());
     let knows = |world: &Simulation, id| world.nodes[0].machine.machine().table().get(id).is_some();
     let id = world.id(3);
     assert!(knows(&world, id));
-    world.feed(3, Input::Role { read_only: true });
+    world.feed(3, Input::Role { client_mode: true });
     let contact = world.contact(0);
     let _ = world.ask(3, Command::Ping { contact });
     assert!(!knows(&world, id));

@@ -49,7 +49,7 @@ fn many_large_values_are_sent_about_once_each() {
         let before = world.nodes[7].uplink.sent;
         let command = Command::StoreMany {
             records: records.clone(),
-            keep: false,
+            pin: false,
         };
         let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
             panic!("nothing was stored");
@@ -66,7 +66,7 @@ fn many_large_values_are_sent_about_once_each() {
         let before = world.nodes[8].uplink.sent;
         let command = Command::StoreMany {
             records: records.clone(),
-            keep: false,
+            pin: false,
         };
         let _ = world.ask(8, command);
         let sent = (world.nodes[8].uplink.sent - before) as f64 / bytes(&records);

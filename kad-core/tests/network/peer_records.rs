@@ -27,7 +27,7 @@ fn with_asker(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     let mut world = Simulation::joined(seed, nodes, &Config::default());
     let owner = Keypair::from_secret(&[seed as u8; 32]);
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let (node, first) = (world.add(owner.node_id(), &Arc::new(config)), world.contact(0));
     let contacts = vec![first];
     let _ = world.ask(node, Command::Bootstrap { contacts });

@@ -45,22 +45,22 @@ fn announcement(number: u8, of: &Record, now: UnixTime) -> Record {
     Record::provider(&owner(number), &announcement, &rules(), now).expect("a fair record")
 }
 
-pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, keep: bool) -> (Vec<u32>, bool) {
+pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool) -> (Vec<u32>, bool) {
     let command = Command::Store {
         record: record.clone(),
         expected: None,
-        keep,
+        pin,
         enough: usize::MAX,
     };
     match world.ask(node, command).0 {
         Ok(Outcome::Stored {
             holders,
             local,
-            kept,
+            pinned,
             refused,
         }) => {
             assert_eq!(refused, [], "somebody refused {record:?}");
-            assert_eq!(kept.map(|said| said.is_acknowledgement()), keep.then_some(true));
+            assert_eq!(pinned.map(|said| said.is_acknowledgement()), pin.then_some(true));
             (holders.iter().map(|contact| contact.address).collect(), local)
         }
         other => panic!("{other:?}"),
@@ -278,7 +278,7 @@ fn a_write_that_expects_another_version_is_a_conflict() {
     let command = Command::Store {
         record: version(1, 3, b"new", now),
         expected: Some(2),
-        keep: false,
+        pin: false,
         enough: usize::MAX,
     };
     let Ok(Outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
@@ -340,12 +340,12 @@ fn what_has_expired_is_gone_everywhere() {
 #[test]
 fn what_a_node_keeps_outlives_its_first_life() {
     let mut world = Simulation::joined(211, 30, &Config::default());
-    let kept = immutable(b"kept", world.unix(), DAY);
+    let pinned = immutable(b"kept", world.unix(), DAY);
     let left = immutable(b"left", world.unix(), DAY);
-    put(&mut world, 5, &kept, true);
+    put(&mut world, 5, &pinned, true);
     put(&mut world, 5, &left, false);
     world.run_for(Duration::from_secs(30 * 3600));
-    assert_eq!(find(&mut world, 29, &kept, Read::First).len(), 1);
+    assert_eq!(find(&mut world, 29, &pinned, Read::First).len(), 1);
     assert_eq!(find(&mut world, 29, &left, Read::First), []);
 }
 

@@ -150,7 +150,7 @@ fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_net
         let record = any_record(&mut world);
         for node in world.nearest(record.key()).into_iter().take(K) {
             let machine = world.nodes[node as usize].machine.machine();
-            let believed = machine.population().expect("it has looked around");
+            let believed = machine.network_size().expect("it has looked around");
             far += u64::from(believed.rank(machine.local_id().distance(record.key())) > 64);
             let verdicts = sent(&mut world, node, from_ref(&record));
             assert_eq!(verdicts, [Verdict::Stored]);
@@ -177,7 +177,7 @@ fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refu
         let _ = world.ask(0, Command::Ping { contact });
     }
     let machine = world.nodes[0].machine.machine();
-    let guess = machine.population().expect("it guesses");
+    let guess = machine.network_size().expect("it guesses");
     assert!(guess.samples == 0 && guess.nodes > 1 << 40, "{guess:?}");
     for _ in 0..50 {
         let record = any_record(&mut world);
@@ -203,7 +203,7 @@ fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
         let (holders, _) = put(&mut world, 7, &record, false);
         assert!(holders.len() > 30, "{} holders", holders.len());
     }
-    assert!(world.nodes[7].machine.machine().stats().widened >= 4);
+    assert!(world.nodes[7].machine.machine().stats().sybil_defences >= 4);
     assert_eq!(not_near(&world), 0);
 }
 
@@ -282,7 +282,7 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
         let command = Command::Store {
             record: version(9, seq, b"value", now),
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         match world.ask(3, command).0 {

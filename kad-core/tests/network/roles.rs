@@ -13,8 +13,8 @@ use crate::simulation::Simulation;
 
 const K: usize = 20;
 
-fn turn(world: &mut Simulation, node: u32, read_only: bool) {
-    world.feed(node, Input::Role { read_only });
+fn turn(world: &mut Simulation, node: u32, client_mode: bool) {
+    world.feed(node, Input::Role { client_mode });
 }
 
 fn knows(world: &Simulation, node: u32, id: NodeId) -> bool {
@@ -28,12 +28,12 @@ fn knows(world: &Simulation, node: u32, id: NodeId) -> bool {
 
 /// A node of many that changes its role ten times, now and then while answers are on their way, and ends as one or the
 /// other.
-fn restless(seed: u64, ends_read_only: bool) -> (Simulation, u32) {
+fn restless(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
     let mut world = Simulation::joined(seed, 50, &Config::default());
     let node = world.dice.below(50) as u32;
     for change in 0..10 {
-        let read_only = (change % 2 == 0) != ends_read_only;
-        turn(&mut world, node, read_only);
+        let client_mode = (change % 2 == 0) != ends_as_client;
+        turn(&mut world, node, client_mode);
         let (target, other) = (world.dice.key(), world.dice.below(50) as u32);
         world.command(node, Command::FindNode { target });
         world.command(other, Command::Locate { id: world.id(node) });
@@ -134,7 +134,7 @@ fn a_client_rejects_every_request_and_names_its_mode() {
     turn(&mut world, 4, true);
     for request in requests() {
         let answer = world.serve(4, request);
-        assert_eq!(answer, Response::Rejected(Rejection::ReadOnly));
+        assert_eq!(answer, Response::Rejected(Rejection::ClientMode));
     }
     assert_eq!(world.nodes[4].shelf.len(), 0);
     turn(&mut world, 4, false);
@@ -220,7 +220,7 @@ fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
 fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
     let mut world = Simulation::joined(724, 60, &Config::default());
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let (id, first) = (world.dice.key().to_node_id(), world.contact(0));
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![first];
@@ -278,13 +278,13 @@ impl Alone {
     }
 
     /// The peer asks, and its PING by this node, if there is one.
-    fn asked(&mut self, read_only: bool) -> Option<RequestId> {
+    fn asked(&mut self, client_mode: bool) -> Option<RequestId> {
         self.replies += 1;
         let (from, reply_to, request) = (Self::peer(), ReplyId(self.replies), Request::Ping);
         self.feed(Input::Request {
             from,
             authenticated: true,
-            read_only,
+            client_mode,
             reply_to,
             request,
         });
@@ -313,7 +313,7 @@ impl Alone {
 }
 
 #[test]
-fn what_was_on_its_way_when_a_peer_turned_read_only_does_not_bring_it_back() {
+fn responses_in_flight_do_not_bring_back_a_peer_that_became_a_client() {
     let mut alone = Alone::new();
     let probe = alone.asked(false).expect("it is PINGed");
     assert_eq!(alone.asked(true), None);
@@ -332,19 +332,19 @@ fn what_was_on_its_way_when_a_peer_turned_read_only_does_not_bring_it_back() {
 #[test]
 fn a_role_that_is_said_again_changes_nothing() {
     let mut alone = Alone::new();
-    alone.feed(Input::Role { read_only: false });
-    assert!(alone.out.is_empty() && !alone.machine.is_read_only());
-    alone.feed(Input::Role { read_only: true });
-    alone.feed(Input::Role { read_only: true });
+    alone.feed(Input::Role { client_mode: false });
+    assert!(alone.out.is_empty() && !alone.machine.is_client());
+    alone.feed(Input::Role { client_mode: true });
+    alone.feed(Input::Role { client_mode: true });
     assert!(
-        alone.out.is_empty() && alone.machine.is_read_only(),
+        alone.out.is_empty() && alone.machine.is_client(),
         "it knows nobody"
     );
     let target = Key::default();
     alone.feed(Input::Request {
         from: Alone::peer(),
         authenticated: true,
-        read_only: true,
+        client_mode: true,
         reply_to: ReplyId(1),
         request: Request::FindNode {
             target,
@@ -352,7 +352,7 @@ fn a_role_that_is_said_again_changes_nothing() {
         },
     });
     let answer = alone.out.pop();
-    let rejected = Response::Rejected(Rejection::ReadOnly);
+    let rejected = Response::Rejected(Rejection::ClientMode);
     assert_eq!(
         answer,
         Some(Output::Response {
@@ -367,7 +367,7 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     let mut world = Simulation::joined(722, 10, &Config::default());
     let id = world.id(3);
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let copy = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
     let _ = world.ask(copy, Command::Bootstrap { contacts });

@@ -25,7 +25,7 @@ fn come(world: &mut Simulation, config: &Arc<Config>) {
     let newcomer = world.add(id, config);
     let serving = world
         .living()
-        .find(|&node| node != newcomer && !world.nodes[node as usize].machine.machine().is_read_only());
+        .find(|&node| node != newcomer && !world.nodes[node as usize].machine.machine().is_client());
     let contacts = serving.map(|node| world.contact(node)).into_iter().collect();
     world.command(newcomer, Command::Bootstrap { contacts });
 }
@@ -50,8 +50,8 @@ fn live(seed: u64, nodes: usize, restless: u64) {
                     world.kill(node);
                 }
                 _ => {
-                    let (node, read_only) = (anybody(&mut world), world.dice.below(2) == 0);
-                    world.feed(node, Input::Role { read_only });
+                    let (node, client_mode) = (anybody(&mut world), world.dice.below(2) == 0);
+                    world.feed(node, Input::Role { client_mode });
                 }
             }
         }

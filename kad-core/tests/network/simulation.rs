@@ -124,7 +124,7 @@ struct Asked {
     sent: Instant,
     timed: bool,
     /// What the asker was when it asked.
-    read_only: bool,
+    client_mode: bool,
 }
 
 enum Arrival {
@@ -286,7 +286,7 @@ impl Simulation {
 
     /// The nodes alive that serve others, nearest to a point first.
     pub(crate) fn nearest(&self, target: Key) -> Vec<u32> {
-        let serves = |node: &u32| !self.nodes[*node as usize].machine.machine().is_read_only();
+        let serves = |node: &u32| !self.nodes[*node as usize].machine.machine().is_client();
         let mut all: Vec<u32> = self.living().filter(serves).collect();
         all.sort_by_key(|&node| self.id(node).distance(target));
         all
@@ -397,12 +397,12 @@ impl Simulation {
             ) => {
                 let reply_to = ReplyId(self.next_reply);
                 self.next_reply += 1;
-                let read_only = asked.read_only;
+                let client_mode = asked.client_mode;
                 self.nodes[place as usize].replies.insert(reply_to, asked);
                 Input::Request {
                     from,
                     authenticated: true,
-                    read_only,
+                    client_mode,
                     reply_to,
                     request,
                 }
@@ -451,7 +451,7 @@ impl Simulation {
             id: RequestId(0),
             sent: self.now,
             timed: false,
-            read_only: true,
+            client_mode: true,
         };
         self.nodes[place as usize].replies.insert(reply_to, asked);
         let from = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
@@ -460,7 +460,7 @@ impl Simulation {
             Input::Request {
                 from,
                 authenticated: true,
-                read_only: true,
+                client_mode: true,
                 reply_to,
                 request,
             },
@@ -475,7 +475,7 @@ impl Simulation {
         let mut inputs = vec![Input::Request {
             from: stranger,
             authenticated: true,
-            read_only: true,
+            client_mode: true,
             reply_to,
             request,
         }];
@@ -505,7 +505,7 @@ impl Simulation {
                     by: place,
                     id,
                     sent: self.now,
-                    read_only: self.nodes[place as usize].machine.machine().is_read_only(),
+                    client_mode: self.nodes[place as usize].machine.machine().is_client(),
                     timed: matches!(
                         request,
                         Request::Ping

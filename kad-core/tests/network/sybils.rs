@@ -17,7 +17,7 @@ fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
         let _ = world.ask(read % nodes, command);
     }
     let machines = world.nodes.iter().map(|node| node.machine.machine());
-    machines.map(|machine| machine.stats().widened).sum()
+    machines.map(|machine| machine.stats().sybil_defences).sum()
 }
 
 #[test]

@@ -372,9 +372,9 @@ impl Agent {
         out: &mut Vec<Action>,
     ) -> Response {
         let (peer, at) = (from.peer, from.at);
-        let serves = self.role() == Role::Server;
+        let is_server = self.role() == Role::Server;
         let answer = match *request {
-            ReachRequest::Check { address, nonce } if serves => {
+            ReachRequest::Check { address, nonce } if is_server => {
                 match self.dial_back.check(now, peer, at.ip(), address, bytes) {
                     Ok(target) => {
                         let request = ReachRequest::DialBack { address, nonce };
@@ -383,7 +383,7 @@ impl Agent {
                     Err(why) => Err(why),
                 }
             }
-            ReachRequest::DialBack { address: to, nonce } if serves => {
+            ReachRequest::DialBack { address: to, nonce } if is_server => {
                 let accepted = self.dial_back.dial_back(now, peer, Probe { to, nonce }, bytes);
                 accepted.map(|()| ReachAnswer::Done)
             }
@@ -410,12 +410,12 @@ impl Agent {
         }
         match (request, relay) {
             (ReachRequest::Hello, relay) => {
-                let serves = self.role() == Role::Server;
+                let is_server = self.role() == Role::Server;
                 Ok(ReachAnswer::Hello {
                     observed: leg,
-                    serves,
+                    is_server,
                     relays: relay.is_some_and(|relay| self.relays_for_others(relay)),
-                    also: serves.then(|| self.address_in_other_family(leg)).flatten(),
+                    also: is_server.then(|| self.address_in_other_family(leg)).flatten(),
                 })
             }
             (_, Some(relay)) => self.answer_as_relay(now, relay, from, request, out),

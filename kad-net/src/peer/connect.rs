@@ -76,7 +76,7 @@ pub(crate) struct Connector {
     circuits: Arc<Circuits>,
     dials: Mutex<TargetLimiter>,
     attempts: Mutex<TargetLimiter>,
-    silences: Mutex<PunchBackoff>,
+    punch_backoff: Mutex<PunchBackoff>,
     asked: Arc<Semaphore>,
     /// Counts changes of the local network.
     changes: watch::Sender<u64>,
@@ -93,7 +93,7 @@ impl Connector {
             circuits: Arc::default(),
             dials: Mutex::new(dial_limiter()),
             attempts: Mutex::new(attempt_limiter()),
-            silences: Mutex::default(),
+            punch_backoff: Mutex::default(),
             asked: Arc::new(Semaphore::new(MAX_ASKED)),
             changes: watch::Sender::new(0),
             #[cfg(test)]

@@ -39,7 +39,7 @@ pub struct PeerRecord<A> {
     /// Relays at which it has reservations, nearest first; at most [`MAX_RESERVED`].
     pub relays: Vec<Contact<A>>,
     /// Whether it is in server mode.
-    pub serves: bool,
+    pub is_server: bool,
 }
 
 impl<A> Default for PeerRecord<A> {
@@ -48,7 +48,7 @@ impl<A> Default for PeerRecord<A> {
             candidates: Vec::new(),
             class: NatClass::Unknown,
             relays: Vec::new(),
-            serves: false,
+            is_server: false,
         }
     }
 }
@@ -70,7 +70,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         let mut part = BodyWriter::part();
         part.value(MARKER)?;
         part.value(&VERSION)?;
-        part.value(&(u8::from(self.serves) * FLAG_SERVES))?;
+        part.value(&(u8::from(self.is_server) * FLAG_SERVES))?;
         write_candidates(&mut part, self.class, &self.candidates)?;
         let relays = &self.relays[..self.relays.len().min(MAX_RESERVED)];
         part.count(relays.len())?;
@@ -107,7 +107,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
             candidates,
             class,
             relays,
-            serves: flags & FLAG_SERVES != 0,
+            is_server: flags & FLAG_SERVES != 0,
         })
     }
 

@@ -121,7 +121,7 @@ pub enum ReachAnswer {
         /// Observed address of the sender of the request.
         observed: SocketAddr,
         /// Whether the node is in server mode.
-        serves: bool,
+        is_server: bool,
         /// Whether it grants relay reservations.
         relays: bool,
         /// Its claimed address in the other IP family. To be dialled before it is passed on to others.

@@ -365,7 +365,7 @@ pub(crate) fn exchange(family: Family) -> BoxedStrategy<(Request, Response<Socke
         Just(Rejection::Unsupported),
         Just(Rejection::Busy),
         Just(Rejection::Malformed),
-        Just(Rejection::ReadOnly),
+        Just(Rejection::ClientMode),
         Just(Rejection::StoresNothing),
     ];
     let rejected = (request(), rejection).prop_map(|(asked, why)| (asked, Response::Rejected(why)));

@@ -132,7 +132,7 @@ fn rejection(rejection: Rejection) -> u8 {
     match rejection {
         Rejection::Busy => 1,
         Rejection::Malformed => 2,
-        Rejection::ReadOnly => 3,
+        Rejection::ClientMode => 3,
         Rejection::StoresNothing => 4,
         _ => 0,
     }

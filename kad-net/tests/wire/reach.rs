@@ -127,7 +127,7 @@ fn exchange() -> impl Strategy<Value = (ReachRequest, ReachAnswer)> {
                 _ if flags[2] => ReachAnswer::Refused(REFUSALS[refusal]),
                 ReachRequest::Hello => ReachAnswer::Hello {
                     observed,
-                    serves: flags[0],
+                    is_server: flags[0],
                     relays: flags[1],
                     also: flags[3].then_some(observed),
                 },
@@ -253,7 +253,7 @@ fn every_reason_to_refuse_a_frame_has_a_name() {
 
     let answer =
         |frame: &[u8]| ReachAnswer::decode(&Bytes::copy_from_slice(frame), &ReachRequest::Hello, Scope::Any);
-    let hello = |serves, relays| [1, 0xa1, 0, 0, 1, 2, 3, 4, 9, serves, relays, 0];
+    let hello = |is_server, relays| [1, 0xa1, 0, 0, 1, 2, 3, 4, 9, is_server, relays, 0];
     assert!(answer(&hello(1, 0)).is_ok());
     assert_eq!(answer(&hello(2, 0)), Err(DecodeError::Body));
     assert_eq!(answer(&hello(0, 7)), Err(DecodeError::Body));
@@ -410,7 +410,7 @@ fn answers() -> Vec<(&'static str, ReachRequest, ReachAnswer)> {
     let (session, limits) = (session_of_document(), SessionLimits::of(&RelayConfig::default()));
     let hello = ReachAnswer::Hello {
         observed: seen(),
-        serves: true,
+        is_server: true,
         relays: false,
         also: None,
     };
@@ -435,7 +435,7 @@ fn answers() -> Vec<(&'static str, ReachRequest, ReachAnswer)> {
     };
     let hello_of_both = ReachAnswer::Hello {
         observed: seen(),
-        serves: true,
+        is_server: true,
         relays: false,
         also: Some("[2001:db8::2]:4000".parse().unwrap()),
     };

@@ -28,7 +28,7 @@ pub(crate) fn try_request(frame: &Bytes) {
         }
     }
     let again = codec()
-        .encode_request(NOW, incoming.read_only, &incoming.request)
+        .encode_request(NOW, incoming.client_mode, &incoming.request)
         .unwrap();
     assert_eq!(codec().decode_request(NOW, again), Ok(incoming));
 }

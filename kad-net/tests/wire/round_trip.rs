@@ -14,10 +14,10 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn every_request_comes_back(request in request(), read_only: bool) {
-        let frame = codec().encode_request(NOW, read_only, &request).unwrap();
+    fn every_request_comes_back(request in request(), client_mode: bool) {
+        let frame = codec().encode_request(NOW, client_mode, &request).unwrap();
         prop_assert!(frame.len() <= MAX_FRAME);
-        let expected = IncomingRequest { read_only, request };
+        let expected = IncomingRequest { client_mode, request };
         prop_assert_eq!(codec().decode_request(NOW, frame), Ok(expected));
     }
 

@@ -70,7 +70,7 @@ fn peer_record_value() -> Vec<u8> {
         ],
         class: NatClass::EndpointIndependent,
         relays: vec![contact(2, &["192.0.2.2:250", "[2001:db8::2]:251"])],
-        serves: false,
+        is_server: false,
     };
     peer_record.encode().unwrap()
 }
@@ -193,7 +193,7 @@ fn requests() -> Vec<(&'static str, bool, Request)> {
     ];
     vec![
         ("ping", false, Request::Ping),
-        ("ping, read-only", true, Request::Ping),
+        ("ping, client mode", true, Request::Ping),
         (
             "find_node",
             false,
@@ -374,9 +374,9 @@ fn answers() -> Vec<(&'static str, Request, Response<Sockets>)> {
             Response::Rejected(Rejection::Malformed),
         ),
         (
-            "rejected, read-only",
+            "rejected, client mode",
             Request::Ping,
-            Response::Rejected(Rejection::ReadOnly),
+            Response::Rejected(Rejection::ClientMode),
         ),
         (
             "rejected, stores nothing",
@@ -435,8 +435,8 @@ fn what_the_document_prints_is_what_the_codec_writes() {
     }
     let digest = mutable(b"blog", 7, Some(b"post")).digest();
     written.push(("digest of record, mutable blog".into(), hex(&digest)));
-    for (name, read_only, request) in requests() {
-        let frame = codec().encode_request(NOW, read_only, &request).unwrap();
+    for (name, client_mode, request) in requests() {
+        let frame = codec().encode_request(NOW, client_mode, &request).unwrap();
         written.push((name.into(), hex(&frame)));
     }
     for (name, _, response) in answers() {
@@ -457,11 +457,11 @@ fn what_the_document_prints_is_what_the_codec_writes() {
 fn what_the_document_prints_is_what_the_codec_reads() {
     let printed = printed("vectors");
     let frame = |name: &str| Bytes::from(unhex(&printed[name]));
-    for (name, read_only, request) in requests() {
+    for (name, client_mode, request) in requests() {
         let incoming = codec().decode_request(NOW, frame(name)).unwrap();
         assert_eq!(
-            (incoming.read_only, incoming.request),
-            (read_only, request),
+            (incoming.client_mode, incoming.request),
+            (client_mode, request),
             "{name}"
         );
     }

@@ -71,7 +71,7 @@ impl Builder {
             .config
             .unwrap_or_else(|| Config::for_network(&self.parameters));
         let role = first_role(self.role, presence.as_ref());
-        config.read_only = role == Role::Client;
+        config.client_mode = role == Role::Client;
         config.stores &= self.stores;
         let stores = config.stores;
         if config.k != usize::from(self.parameters.k) {
@@ -115,7 +115,7 @@ impl Builder {
             clock,
             transport: transport.clone(),
             codec: Codec::new(rules, scope),
-            read_only: role == Role::Client,
+            client_mode: role == Role::Client,
             policy: policy.clone(),
             storage: storage.clone(),
             reader: reader.clone(),
@@ -198,14 +198,14 @@ impl Builder {
             is_lost,
         };
         if let TableMode::Full(full) = self.table {
-            let walker = TableCrawler {
+            let crawler = TableCrawler {
                 own: transport.local().id,
                 full,
                 engine: engine.downgrade(),
                 table_state: table_states.clone(),
                 join: join.clone(),
             };
-            tokio::spawn(walker.run());
+            tokio::spawn(crawler.run());
         }
         tokio::spawn(joiner.run(table_states.clone()));
         if let (RoleChoice::Auto, Some(presence)) = (self.role, &presence) {

@@ -127,7 +127,7 @@ pub(super) fn ending<T: Transport>(ending: Shutdown<'_, T>) -> Running {
 
 /// The contacts that refer other nodes to this one; none for a client.
 fn to_notify<A: WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
-    if machine.is_read_only() {
+    if machine.is_client() {
         return Vec::new();
     }
     let (own, mut scratch) = (machine.local_id().to_key(), ClosestScratch::default());

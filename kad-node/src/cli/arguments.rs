@@ -107,7 +107,7 @@ impl Membership {
     pub(crate) async fn through(&self, node: &Node) -> Result<Self, NodeError> {
         // A node in client mode answers no requests. The addresses of the contacts also show the command whether the
         // network is private.
-        let own = Some(node.local().clone()).filter(|_| !node.is_read_only());
+        let own = Some(node.local().clone()).filter(|_| !node.is_client());
         let contacts = node.contacts().await?.into_iter().take(MAX_CONTACTS);
         let peers = own.into_iter().chain(contacts.map(|(_, contact)| contact));
         let peer = |contact: Contact<QuicAddress>| format!("{}@{}", contact.id, contact.address.sockets()[0]);

@@ -170,7 +170,7 @@ struct IntervalsTable {
     #[serde(deserialize_with = "duration")]
     repair: Duration,
     #[serde(deserialize_with = "duration")]
-    hand_over: Duration,
+    hand_off: Duration,
     #[serde(deserialize_with = "duration")]
     republish: Duration,
     #[serde(deserialize_with = "duration")]
@@ -184,9 +184,9 @@ impl Default for IntervalsTable {
             refresh: core.refresh,
             repair: core.repair,
             // Service managers wait longer than this before they kill a process.
-            hand_over: Duration::from_secs(5),
+            hand_off: Duration::from_secs(5),
             republish: core.republish,
-            crawl: FullTable::default().walk,
+            crawl: FullTable::default().crawl_interval,
         }
     }
 }
@@ -257,7 +257,7 @@ impl ConfigFile {
     pub(crate) fn table(&self, table: Table) -> TableMode {
         let full = FullTable::default()
             .contacts(self.limits.table_contacts)
-            .walk(self.intervals.crawl);
+            .crawl_interval(self.intervals.crawl);
         match table {
             Table::Kademlia => TableMode::Kademlia,
             Table::Full => TableMode::Full(full),
@@ -288,8 +288,8 @@ impl ConfigFile {
     }
 
     /// How long a node that stops may take to send its records to the nodes that become responsible for them.
-    pub(crate) fn hand_over(&self) -> Duration {
-        self.intervals.hand_over
+    pub(crate) fn hand_off(&self) -> Duration {
+        self.intervals.hand_off
     }
 
     pub(crate) fn core(&self) -> Config {
@@ -428,7 +428,9 @@ mod tests {
     fn a_full_table_has_the_size_and_interval_of_the_file() {
         let text = "table = \"full\"\n[limits]\ntable_contacts = 500\n[intervals]\ncrawl = \"10m\"";
         let file: ConfigFile = toml::from_str(text).unwrap();
-        let full = FullTable::default().contacts(500).walk(Duration::from_secs(600));
+        let full = FullTable::default()
+            .contacts(500)
+            .crawl_interval(Duration::from_secs(600));
         assert_eq!(file.table(file.table), TableMode::Full(full));
     }
 

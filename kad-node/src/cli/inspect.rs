@@ -49,7 +49,7 @@ pub(crate) async fn find_node(args: FindNodeArgs) -> Result<Answer, Failure> {
 fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
     let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
     // Only servers answer, even if an older record says otherwise.
-    let is_server = contact.is_some() || record.is_some_and(|record| record.serves);
+    let is_server = contact.is_some() || record.is_some_and(|record| record.is_server);
     let role = if is_server { "server" } else { "client" };
     let kind = |kind| match kind {
         CandidateKind::Lan => "lan",
@@ -147,7 +147,7 @@ pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
         let pong = node.ping(contact.clone()).await?;
         let (stores, why) = match node.refuses_records(contact.clone()).await? {
             None => (Some(true), "yes"),
-            Some(Rejection::StoresNothing | Rejection::ReadOnly) => (Some(false), "no, by its configuration"),
+            Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
             Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
             // Nodes of an earlier version do not know the request.
             Some(_) => (None, "unknown"),

@@ -78,5 +78,5 @@ pub(crate) async fn remove(args: RemoveArgs) -> Result<Answer, Failure> {
         return answer;
     }
     let mut holdings = list::open(&data, &args.network, &file)?;
-    list::unpinned(key, holdings.forget(key, now())?)
+    list::unpinned(key, holdings.unpin(key, now())?)
 }

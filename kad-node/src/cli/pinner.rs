@@ -97,7 +97,7 @@ impl Pinner {
             let is_new = schedule.note(file.key, outcome, Instant::now());
             match &checked {
                 Ok(checked) if outcome == Outcome::Complete => {
-                    if !file.is_whole || checked.repair.kept > 0 {
+                    if !file.is_whole || checked.repair.pinned > 0 {
                         self.report(checked);
                     }
                 }
@@ -127,7 +127,7 @@ impl Pinner {
             "pinned": key.to_string(),
             "bytes": bytes,
             "records": records,
-            "fetched": file.repair.kept,
+            "fetched": file.repair.pinned,
             "restored": file.restored,
             "stored": file.repair.stored,
         });

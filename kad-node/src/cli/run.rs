@@ -205,7 +205,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
     }
     tracing::info!("stopping; a second signal ends the process at once");
     tokio::select! {
-        stopped = shut_down(&node, file.hand_over(), data.as_deref()) => stopped,
+        stopped = shut_down(&node, file.hand_off(), data.as_deref()) => stopped,
         signal = stop.signal() => Err(Failure::ended_by(signal)),
     }
 }
@@ -224,8 +224,8 @@ async fn report(running: Running, every: Duration) {
     }
 }
 
-async fn shut_down(node: &Node, hand_over: Duration, data: Option<&Path>) -> Result<Answer, Failure> {
-    let handed_over = node.hand_over(hand_over).await.unwrap_or_default();
+async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Result<Answer, Failure> {
+    let handed_off = node.hand_off(hand_off).await.unwrap_or_default();
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
         .map(|(reason, count)| (reason.to_owned(), count.into()))
@@ -243,7 +243,7 @@ async fn shut_down(node: &Node, hand_over: Duration, data: Option<&Path>) -> Res
         "stopped": true,
         "contacts": contacts,
         "records": records,
-        "handed_over": handed_over,
+        "handed_off": handed_off,
         "stored": stats.records_stored,
         "refused": refused,
         "invalid_responses": stats.invalid_responses,

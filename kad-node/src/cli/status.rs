@@ -78,7 +78,7 @@ impl Running {
             .map(|relay| relay.id.to_string())
             .collect();
         let (role, why) = (role_name(node), why(node, self.role, &reachability));
-        let size = core.population.map(|size| size.nodes);
+        let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
         let version = env!("CARGO_PKG_VERSION");
 

@@ -74,7 +74,7 @@ pub(crate) fn unfetched(error: GetFileError) -> Failure {
         GetFileError::TinyValues
         | GetFileError::Target { .. }
         | GetFileError::Write(_)
-        | GetFileError::Sealed
+        | GetFileError::Encrypted
         | GetFileError::WrongSecret
         | GetFileError::NotEncrypted => Failure::usage(error.to_string()),
         other => Failure::negative(other.to_string()),

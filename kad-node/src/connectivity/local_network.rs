@@ -119,7 +119,7 @@ impl LocalNetwork {
                 network: setting.network,
                 asked: setting.asked.clone(),
                 bound: setting.bound.clone(),
-                serves: *role.borrow() == Role::Server,
+                is_server: *role.borrow() == Role::Server,
                 announces: setting.mdns != Mdns::Hear,
             };
             let host = Host {

@@ -118,7 +118,7 @@ impl<M: Dial> Task<M> {
         mut table_state: watch::Receiver<TableState>,
         mut end: oneshot::Receiver<()>,
     ) {
-        self.announcement.serves = *role.borrow_and_update() == Role::Server;
+        self.announcement.is_server = *role.borrow_and_update() == Role::Server;
         loop {
             match Mdns::start(&self.announcement, self.port) {
                 Ok(mut mdns) => {
@@ -159,7 +159,7 @@ impl<M: Dial> Task<M> {
                 _ = &mut *end => return true,
                 Some((id, has_answered)) = dials.next() => self.ended(id, has_answered),
                 Ok(()) = role.changed() => {
-                    self.announcement.serves = *role.borrow_and_update() == Role::Server;
+                    self.announcement.is_server = *role.borrow_and_update() == Role::Server;
                     if let Err(error) = mdns.announce(&self.announcement) {
                         tracing::debug!(%error, "the announcement could not be changed");
                     }

@@ -193,7 +193,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         let command = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: self.enough,
         };
         match self.engine.ask(command).await {
@@ -246,7 +246,7 @@ enum NotWritten {
 fn to_publish<A: WireAddress>(presence: &Reachability<A>) -> Option<PeerRecord<A>> {
     let peer_record = &presence.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
-    let is_redundant = peer_record.serves
+    let is_redundant = peer_record.is_server
         && !peer_record
             .candidates
             .iter()

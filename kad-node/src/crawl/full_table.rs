@@ -94,7 +94,7 @@ pub struct FullTable {
     /// The interval between the starts of two crawls, at least a second. A crawl sends about log2(nodes / k) + 2
     /// requests to each node, spread over nine tenths of this time; only the first sends 200 a second. Shorter
     /// intervals cost more traffic: with 10,000 nodes, an hour means 30 requests a second. Default 1 h.
-    pub walk: Duration,
+    pub crawl_interval: Duration,
     /// Parallel requests of a crawl, 1 to 32; other numbers are clamped. Default 4.
     pub parallel: usize,
 }
@@ -103,7 +103,7 @@ impl Default for FullTable {
     fn default() -> Self {
         Self {
             contacts: DEFAULT_FULL_CONTACTS,
-            walk: DEFAULT_CRAWL_INTERVAL,
+            crawl_interval: DEFAULT_CRAWL_INTERVAL,
             parallel: DEFAULT_PARALLEL,
         }
     }
@@ -116,10 +116,13 @@ impl FullTable {
         Self { contacts, ..self }
     }
 
-    /// Sets `walk`.
+    /// Sets `crawl_interval`.
     #[must_use]
-    pub fn walk(self, walk: Duration) -> Self {
-        Self { walk, ..self }
+    pub fn crawl_interval(self, crawl_interval: Duration) -> Self {
+        Self {
+            crawl_interval,
+            ..self
+        }
     }
 
     /// Sets `parallel`.
@@ -135,10 +138,10 @@ impl FullTable {
                 self.contacts
             )));
         }
-        if self.walk < MIN_CRAWL_INTERVAL {
+        if self.crawl_interval < MIN_CRAWL_INTERVAL {
             return Err(SpawnError::Table(format!(
                 "the interval between crawls must be at least a second, not {:?}",
-                self.walk
+                self.crawl_interval
             )));
         }
         Ok(())
@@ -184,7 +187,7 @@ impl<A: WireAddress> TableCrawler<A> {
                 continue; // All contacts were lost in the meantime.
             }
             let started = Instant::now();
-            let pause = pause(self.full.walk, requests);
+            let pause = pause(self.full.crawl_interval, requests);
             let (engine, mut next) = (&self.engine, started);
             let ask = |contact, target| {
                 // Each request starts one pause after the one before.
@@ -196,12 +199,12 @@ impl<A: WireAddress> TableCrawler<A> {
                 }
             };
             let bound = self.full.contacts.saturating_mul(HEARD_PER_CONTACT);
-            let mut walk = Crawler::new(self.own, bound, contacts);
+            let mut crawl_interval = Crawler::new(self.own, bound, contacts);
             let parallel = self.full.parallel.clamp(1, MAX_PARALLEL);
-            if follow(&mut walk, parallel, ask, |_| {}).await.is_err() {
+            if follow(&mut crawl_interval, parallel, ask, |_| {}).await.is_err() {
                 return;
             }
-            let found = walk.report(true, false, started.elapsed());
+            let found = crawl_interval.report(true, false, started.elapsed());
             tracing::debug!(
                 reachable = found.reachable,
                 dead = found.dead,
@@ -211,16 +214,16 @@ impl<A: WireAddress> TableCrawler<A> {
                 "walked over the network"
             );
             requests = found.requests;
-            sleep_until(started + self.full.walk).await;
+            sleep_until(started + self.full.crawl_interval).await;
         }
     }
 }
 
 /// The pause between two requests, so that a crawl as long as the last one takes nine tenths of the interval.
-fn pause(walk: Duration, last: u64) -> Duration {
+fn pause(crawl_interval: Duration, last: u64) -> Duration {
     let spread = match u32::try_from(last) {
         Ok(0) | Err(_) => Duration::ZERO,
-        Ok(requests) => walk * 9 / 10 / requests,
+        Ok(requests) => crawl_interval * 9 / 10 / requests,
     };
     spread.max(SHORTEST_PAUSE)
 }
@@ -255,13 +258,13 @@ mod tests {
         for wrong in [
             full.contacts(0),
             full.contacts(MAX_FULL_CONTACTS + 1),
-            full.walk(Duration::from_millis(999)),
+            full.crawl_interval(Duration::from_millis(999)),
         ] {
             assert!(matches!(wrong.check(), Err(SpawnError::Table(_))), "{wrong:?}");
         }
         assert!(
             full.contacts(MAX_FULL_CONTACTS)
-                .walk(MIN_CRAWL_INTERVAL)
+                .crawl_interval(MIN_CRAWL_INTERVAL)
                 .check()
                 .is_ok()
         );

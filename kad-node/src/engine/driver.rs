@@ -62,11 +62,11 @@ pub(crate) enum DriverCommand<A> {
     Cancel,
     /// Switch to client mode, or to server mode.
     Role {
-        read_only: bool,
+        client_mode: bool,
     },
     Look(Look<A>),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
-    Keep {
+    Pin {
         record: Record,
         due: UnixTime,
         answer: oneshot::Sender<Verdict>,
@@ -110,7 +110,7 @@ pub(crate) enum Completion<A> {
 /// A decoded request of a peer.
 pub(crate) struct Incoming<A, R> {
     from: Contact<A>,
-    read_only: bool,
+    client_mode: bool,
     request: Request,
     reply: R,
 }
@@ -121,7 +121,7 @@ pub(crate) struct Parts<T: Transport> {
     pub(crate) clock: Clock,
     pub(crate) transport: Arc<T>,
     pub(crate) codec: Codec,
-    pub(crate) read_only: bool,
+    pub(crate) client_mode: bool,
     pub(crate) policy: Arc<Policy>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
@@ -281,13 +281,13 @@ impl<T: Transport> Driver<T> {
                     self.feed(Input::Cancel { query });
                 }
             }
-            DriverCommand::Role { read_only } => {
+            DriverCommand::Role { client_mode } => {
                 // Set first, as requests that the state machine sends in response must carry the new mode.
-                self.parts.read_only = read_only;
-                self.feed(Input::Role { read_only });
+                self.parts.client_mode = client_mode;
+                self.feed(Input::Role { client_mode });
             }
             DriverCommand::Look(look) => look(&self.parts.machine),
-            DriverCommand::Keep { record, due, answer } => self.keep(record, due, answer),
+            DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
             DriverCommand::Shutdown => return false,
         }
         true
@@ -296,7 +296,7 @@ impl<T: Transport> Driver<T> {
     fn serve(&mut self, incoming: Incoming<T::Address, T::Reply>) {
         let Incoming {
             from,
-            read_only,
+            client_mode,
             request,
             reply,
         } = incoming;
@@ -306,7 +306,7 @@ impl<T: Transport> Driver<T> {
         self.feed(Input::Request {
             from,
             authenticated: true,
-            read_only,
+            client_mode,
             reply_to,
             request,
         });
@@ -362,7 +362,7 @@ async fn admit<A: kad_net::WireAddress, R: kad_net::Reply>(
         Ok(decoded) => {
             let incoming = Incoming {
                 from,
-                read_only: decoded.read_only,
+                client_mode: decoded.client_mode,
                 request: policy.of_request(decoded.request),
                 reply,
             };

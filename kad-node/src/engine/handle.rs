@@ -191,8 +191,8 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     /// Switches the driver to server or client mode.
     pub(crate) async fn take_role(&self, role: Role) -> Result<(), NodeError> {
         let engine = self.upgrade().ok_or(NodeError::Stopped)?;
-        let read_only = role == Role::Client;
-        engine.order(DriverCommand::Role { read_only }).await
+        let client_mode = role == Role::Client;
+        engine.order(DriverCommand::Role { client_mode }).await
     }
 
     /// The contacts of the routing table; `None` if the node has stopped.
@@ -209,7 +209,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
         self.look(|machine| {
             let contacts = machine.table().len() as u64 + 1;
             machine
-                .population()
+                .network_size()
                 .map_or(contacts, |size| size.nodes.max(contacts))
         })
         .await

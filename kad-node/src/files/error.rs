@@ -120,7 +120,7 @@ pub enum GetFileError {
     },
     /// The file is encrypted, and no secret was given.
     #[error("this file is encrypted; give its whole key, KEY#SECRET, as 'kad-node put' printed it")]
-    Sealed,
+    Encrypted,
     /// The file is encrypted with another secret.
     #[error("the secret behind the # is not that of this file; give the name as 'kad-node put' printed it")]
     WrongSecret,

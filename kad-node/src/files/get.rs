@@ -196,7 +196,7 @@ fn cipher(format: Format, file: &Reference) -> Result<Option<Cipher>, GetFileErr
     match (format.commitment, &file.secret) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(GetFileError::NotEncrypted),
-        (Some(_), None) => Err(GetFileError::Sealed),
+        (Some(_), None) => Err(GetFileError::Encrypted),
         (Some(commitment), Some(secret)) if secret.commitment() == commitment => {
             Ok(Some(Cipher::new(secret)))
         }

@@ -2,7 +2,7 @@
 //!
 //! The store marks the node's own records, but not which of them form a file. That follows from the records: a file is
 //! the tree below an index node that no other index node names. So files are found however they were stored, with
-//! [`Files::pin`] or [`FileOptions::keep`](crate::files::FileOptions::keep).
+//! [`Files::pin`] or [`FileOptions::pin`](crate::files::FileOptions::pin).
 //!
 //! This module does not use the network. A running node can count the replicas of a [`Holding`] with
 //! [`Node::census`](crate::Node::census) for its sample of keys.
@@ -46,7 +46,7 @@ pub struct Holding {
     /// Bytes of its value, or of the file's data chunks.
     pub bytes: u64,
     /// When a signed record expires, unless it is signed again before. `None` for files and values, which stay until
-    /// they are [removed](Holdings::forget).
+    /// they are [removed](Holdings::unpin).
     pub until: Option<UnixTime>,
     /// A sample of the keys of its records, evenly spread: the root and up to [`MAX_SAMPLE`] others.
     pub sample: Vec<Key>,

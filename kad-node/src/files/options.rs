@@ -11,7 +11,7 @@ use crate::PutOptions;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileOptions {
-    /// How each record is stored: time to live, quorum, and with `keep` whether this node pins the file, that is, holds
+    /// How each record is stored: time to live, quorum, and with `pin` whether this node pins the file, that is, holds
     /// all of it and republishes it.
     pub put: PutOptions,
     /// Chunks in flight, clamped to 1 to [`MAX_PARALLEL`](super::MAX_PARALLEL). Default [`DEFAULT_PARALLEL`]. Each
@@ -72,8 +72,8 @@ impl FileOptions {
 
     /// Sets whether this node pins the file.
     #[must_use]
-    pub fn keep(mut self, keep: bool) -> Self {
-        self.put.keep = keep;
+    pub fn pin(mut self, pin: bool) -> Self {
+        self.put.pin = pin;
         self
     }
 

@@ -268,12 +268,12 @@ mod tests {
         list.note(key(3), true).unwrap();
         assert!(list.remove(key(1)).unwrap() && !list.remove(key(1)).unwrap());
         let again = PinnedFiles::open(dir.path(), network("test")).unwrap();
-        let kept = PinnedFile {
+        let pinned = PinnedFile {
             key: key(2),
             since,
             is_whole: true,
         };
-        assert_eq!((again.files(), list.files()), (&[kept][..], &[kept][..]));
+        assert_eq!((again.files(), list.files()), (&[pinned][..], &[pinned][..]));
     }
 
     #[test]

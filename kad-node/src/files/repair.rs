@@ -57,7 +57,7 @@ impl<C: Chunks> Fetcher<'_, C> {
         for result in join_all(maintaining).await {
             repaired.checked += result.checked;
             repaired.stored += result.stored;
-            repaired.kept += result.kept;
+            repaired.pinned += result.pinned;
             repaired.failed += result.failed;
             repaired.no_room += result.no_room;
         }
@@ -78,10 +78,10 @@ impl<C: Chunks> Fetcher<'_, C> {
         repaired.checked += 1;
         match self.try_to_maintain(upkeep, content, value, expires).await {
             Ok(Outcome::Unchanged) => {}
-            Ok(Outcome::Pinned) => repaired.kept += 1,
+            Ok(Outcome::Pinned) => repaired.pinned += 1,
             Ok(Outcome::Stored) => {
                 repaired.stored += 1;
-                repaired.kept += u64::from(matches!(upkeep, Upkeep::Pin(_)));
+                repaired.pinned += u64::from(matches!(upkeep, Upkeep::Pin(_)));
             }
             Err(error) => {
                 tracing::debug!(%error, "the replicas of a record could not be maintained");
@@ -100,7 +100,7 @@ impl<C: Chunks> Fetcher<'_, C> {
     ) -> Result<Outcome, NodeError> {
         let (repair, put) = match upkeep {
             Upkeep::Repair(repair) => (repair, repair.put),
-            Upkeep::Pin(repair) => (repair, repair.put.keep(true)),
+            Upkeep::Pin(repair) => (repair, repair.put.pin(true)),
         };
         if matches!(upkeep, Upkeep::Pin(_)) && self.chunks.is_pinned(immutable_key(content, value)).await {
             return Ok(Outcome::Unchanged);

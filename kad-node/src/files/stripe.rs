@@ -78,7 +78,7 @@ impl FetchStats {
         self.restored += other.restored;
         self.repair.checked += other.repair.checked;
         self.repair.stored += other.repair.stored;
-        self.repair.kept += other.repair.kept;
+        self.repair.pinned += other.repair.pinned;
         self.repair.failed += other.repair.failed;
         self.repair.no_room += other.repair.no_room;
     }

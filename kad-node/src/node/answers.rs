@@ -93,7 +93,7 @@ pub struct Stored<A> {
     /// Number of nodes that refused the record.
     pub refused: usize,
     /// Answer of this node's own store, if the record was to be kept there. Already checked when a put succeeds.
-    pub(crate) kept: Option<Verdict>,
+    pub(crate) pinned: Option<Verdict>,
     /// The version, for a mutable record.
     pub seq: u64,
     /// When it ends.

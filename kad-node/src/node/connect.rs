@@ -434,7 +434,7 @@ fn completed(
             peer_record.candidates.insert(0, Candidate { address, kind });
         }
     }
-    peer_record.serves |= contact.is_some();
+    peer_record.is_server |= contact.is_some();
     peer_record
 }
 
@@ -496,7 +496,7 @@ mod tests {
                 (CandidateKind::Observed, "8.8.8.8:4001".to_owned()),
             ]
         );
-        assert!(peer_record.serves);
+        assert!(peer_record.is_server);
         assert_eq!(completed(written.clone(), None, &[]), written);
         let only_contact = completed(PeerRecord::default(), Some(Contact::new(id(1), contact)), &[]);
         assert_eq!(only_contact.candidates[0].kind, CandidateKind::Verified);

@@ -135,7 +135,7 @@ impl<A: WireAddress> Node<A> {
         let announcer = Announcer::withdrawing(self, provider);
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
         // As for one: pin the withdrawals, so that they replace pinned announcements.
-        self.store_many(records, PutOptions::default().keep(true), done)
+        self.store_many(records, PutOptions::default().pin(true), done)
             .await
     }
 
@@ -288,7 +288,7 @@ impl<A: WireAddress> Node<A> {
     async fn store_bulk(&self, records: Vec<Numbered>, options: PutOptions) -> Bulk<A> {
         let command = Command::StoreMany {
             records: records.iter().map(|(_, record)| record.clone()).collect(),
-            keep: options.keep,
+            pin: options.pin,
         };
         let (query, placements, effort) = match self.inner.engine.query(command).await {
             Ok((query, Outcome::StoredMany { placements }, effort)) => (query, placements, effort),
@@ -347,7 +347,7 @@ fn stored<A: WireAddress>(
     let Placement {
         holders,
         local,
-        kept,
+        pinned,
         refused,
         ..
     } = placement;
@@ -356,7 +356,7 @@ fn stored<A: WireAddress>(
         holders,
         local,
         refused: refused.len(),
-        kept,
+        pinned,
         seq: record.seq(),
         expires: record.expiry(),
         effort,

@@ -107,7 +107,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             return Err(NodeError::Conflict { current });
         }
         // Pin a tombstone. Otherwise this node would renew an older pinned version, which would outlive the tombstone.
-        let put = options.put.keep(options.put.keep || value.is_none());
+        let put = options.put.pin(options.put.pin || value.is_none());
         let (stored, refused) = self.send_store(record.clone(), options.expected, put).await?;
         let reported = reported(&refused).max();
         if options.expected.is_some() || reported.is_some() {

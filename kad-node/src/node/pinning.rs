@@ -33,12 +33,12 @@ impl<A: WireAddress> Node<A> {
 
     /// Pins a record without publishing it before `due`.
     pub(crate) async fn pin_record(&self, record: Record, due: UnixTime) -> Result<(), NodeError> {
-        let (answer, kept) = oneshot::channel();
+        let (answer, pinned) = oneshot::channel();
         self.inner
             .engine
-            .order(DriverCommand::Keep { record, due, answer })
+            .order(DriverCommand::Pin { record, due, answer })
             .await?;
-        pin_error(Some(kept.await.unwrap_or(Verdict::Failed))).map_or(Ok(()), Err)
+        pin_error(Some(pinned.await.unwrap_or(Verdict::Failed))).map_or(Ok(()), Err)
     }
 }
 

@@ -30,13 +30,13 @@ pub fn topic_key(name: impl AsRef<[u8]>) -> Key {
 pub struct PutOptions {
     /// Lifetime of the record. Default 24 h; the maximum is set by the network, 7 days by default.
     ///
-    /// With [`keep`](Self::keep), records are renewed with the same lifetime, immutable values with at least 24 h, so
+    /// With [`pin`](Self::pin), records are renewed with the same lifetime, immutable values with at least 24 h, so
     /// other nodes have them for half of it or more after this node has gone.
     pub ttl: Duration,
     /// Whether to pin the record: this node keeps a copy and republishes it before it expires. Default false. If it
     /// cannot, the put fails with [`NodeError::NoRoom`] or [`NodeError::NotPinned`], even if other nodes have stored the
     /// record. With a `ttl` below 10 s the put fails with [`NodeError::TooShort`], and nothing is stored.
-    pub keep: bool,
+    pub pin: bool,
     /// Acknowledgements that the put needs. Default 1, as small networks have few nodes; the result has their number.
     pub quorum: usize,
     /// Whether to wait for the answers of all k nearest nodes. Default false: the put succeeds once three quarters of
@@ -49,7 +49,7 @@ impl Default for PutOptions {
     fn default() -> Self {
         Self {
             ttl: DEFAULT_LIFETIME,
-            keep: false,
+            pin: false,
             quorum: 1,
             settle: false,
         }
@@ -62,7 +62,7 @@ const MIN_PINNED_LIFETIME: Duration = Duration::from_secs(10);
 impl PutOptions {
     /// Checks that a pinned record lives long enough to be renewed in time.
     pub(super) fn check(self) -> Result<(), NodeError> {
-        match self.keep && self.ttl < MIN_PINNED_LIFETIME {
+        match self.pin && self.ttl < MIN_PINNED_LIFETIME {
             true => Err(NodeError::TooShort {
                 least: MIN_PINNED_LIFETIME,
             }),
@@ -88,10 +88,10 @@ impl PutOptions {
         Self { settle, ..self }
     }
 
-    /// Sets `keep`.
+    /// Sets `pin`.
     #[must_use]
-    pub fn keep(self, keep: bool) -> Self {
-        Self { keep, ..self }
+    pub fn pin(self, pin: bool) -> Self {
+        Self { pin, ..self }
     }
 }
 
@@ -159,7 +159,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn stop_providing(&self, provider: &Keypair, key: Key) -> Result<Stored<A>, NodeError> {
         let record = Announcer::withdrawing(self, provider).record(key)?;
         // Pin the withdrawal, so that it replaces a pinned announcement, which would be renewed otherwise.
-        self.store(record, PutOptions::default().keep(true)).await
+        self.store(record, PutOptions::default().pin(true)).await
     }
 
     /// Providers of the content that a key names: at least `wanted` different ones if there are enough, chosen at
@@ -232,7 +232,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let command = Command::Store {
             record,
             expected,
-            keep: options.keep,
+            pin: options.pin,
             // Any of the holders may have a concurrent version, so a conditional write needs all answers.
             enough: match options.settle || expected.is_some() {
                 true => usize::MAX,
@@ -244,7 +244,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             Outcome::Stored {
                 holders,
                 local,
-                kept,
+                pinned,
                 refused,
             },
             effort,
@@ -257,7 +257,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             holders,
             local,
             refused: refused.len(),
-            kept,
+            pinned,
             seq,
             expires,
             effort,
@@ -310,7 +310,7 @@ pub(super) fn check_quorum<A>(
             acknowledged,
             wanted: quorum,
         }),
-        _ => match pin_error(stored.kept) {
+        _ => match pin_error(stored.pinned) {
             Some(why) => Err(why),
             None => Ok(stored),
         },

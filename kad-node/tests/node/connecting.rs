@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kad_net::quic;
-use kad_node::{ConnectError, Connection, Node, Peer, Protocol};
+use kad_node::{ConnectError, Connection, Node, Peer, Protocol, RoleChoice};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
@@ -24,11 +24,15 @@ async fn first() -> (Node, Peer) {
     (node, peer)
 }
 
-async fn joined(peer: &Peer, read_only: bool) -> Node {
+async fn joined(peer: &Peer, client_mode: bool) -> Node {
     let node = Node::builder()
         .listen("127.0.0.1:0".parse().unwrap())
         .bootstrap(peer.clone())
-        .read_only(read_only)
+        .role(if client_mode {
+            RoleChoice::Client
+        } else {
+            RoleChoice::Auto
+        })
         .spawn()
         .await
         .unwrap();
@@ -129,7 +133,7 @@ async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
             .keypair(key.clone())
             .listen("127.0.0.1:0".parse().unwrap())
             .bootstrap(peer.clone())
-            .read_only(true)
+            .role(RoleChoice::Client)
             .spawn()
             .await
             .unwrap();

@@ -214,7 +214,7 @@ async fn a_node_starts_without_reading_a_record() {
     let backend = Arc::new(MemoryBackend::default());
     let first = node(&network, 1, backend.clone(), SELDOM).await;
     for number in 0..20 {
-        let options = PutOptions::default().keep(true);
+        let options = PutOptions::default().pin(true);
         first.put(format!("value {number}"), options).await.unwrap();
     }
     first.shutdown().await.unwrap();
@@ -252,8 +252,8 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
     assert!(holds(&nodes[0], &last, key).await);
     let (options, content) = (FileOptions::default(), vec![7; 100_000]);
     let file = last.files().put(&content[..], options, |_| ()).await.unwrap();
-    let kept = last.files().pin(file.key, FetchOptions::default(), |_| ()).await;
-    assert_eq!(kept.unwrap().repair.failed, 0);
+    let pinned = last.files().pin(file.key, FetchOptions::default(), |_| ()).await;
+    assert_eq!(pinned.unwrap().repair.failed, 0);
     last.files().pinned(Vec::new()).await.unwrap();
     last.shutdown().await.unwrap();
 }

@@ -7,7 +7,7 @@ use kad_core::record::immutable_key;
 use kad_core::{Content, Kind, Parameters, ReplicaClass};
 use kad_net::WireAddress;
 use kad_node::files::{Code, FetchOptions, FileOptions, GetFileError, PutFileError, Repair};
-use kad_node::{Node, PutOptions};
+use kad_node::{Node, PutOptions, RoleChoice};
 
 /// Nodes of which `k` hold each record.
 async fn network(size: usize, k: u16) -> Vec<Node> {
@@ -109,7 +109,7 @@ async fn by_default_a_quarter_of_k_nodes_hold_each_chunk_and_all_k_the_index() {
             ..Parameters::default()
         })
         .bootstrap(nodes[0].local().address.sockets()[0])
-        .read_only(true);
+        .role(RoleChoice::Client);
     let client = client.spawn().await.unwrap();
     client.joined().await.unwrap();
     let stored = client.files().put(&bytes[..], options, |_| ()).await.unwrap();
@@ -221,7 +221,7 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
         .files()
         .get(stored.key, tokio::io::sink(), options, |_| ())
         .await;
-    assert!(matches!(error, Err(GetFileError::Sealed)));
+    assert!(matches!(error, Err(GetFileError::Encrypted)));
     for node in &nodes {
         node.shutdown().await.unwrap();
     }

@@ -74,7 +74,9 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
     for n in 1..=40 {
         others.push(node(&network, n, TableMode::Kademlia).await);
     }
-    let quick = FullTable::default().contacts(100).walk(Duration::from_secs(1));
+    let quick = FullTable::default()
+        .contacts(100)
+        .crawl_interval(Duration::from_secs(1));
     let full = node(&network, 41, TableMode::Full(quick)).await;
     let everybody: BTreeSet<NodeId> = others.iter().map(Node::id).collect();
     until_it_knows(&full, &everybody).await;
@@ -114,7 +116,7 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_node_of_a_network_also_learns_all_others() {
     let network = Network::new(3, Conditions::default());
-    let quick = FullTable::default().walk(Duration::from_secs(1));
+    let quick = FullTable::default().crawl_interval(Duration::from_secs(1));
     let first = node(&network, 1, TableMode::Full(quick)).await;
     let mut others = Vec::new();
     for n in 2..=25 {
@@ -144,7 +146,7 @@ async fn an_invalid_table_is_refused_with_its_bounds() {
     for (table, says) in [
         (full.contacts(0), "1 to 49152"),
         (full.contacts(50_000), "1 to 49152"),
-        (full.walk(Duration::ZERO), "at least a second"),
+        (full.crawl_interval(Duration::ZERO), "at least a second"),
     ] {
         let loopback = "127.0.0.1:0".parse().unwrap();
         let spawned = builder().listen(loopback).table(TableMode::Full(table)).spawn();

@@ -21,28 +21,28 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         .listen("127.0.0.1:0".parse().unwrap())
         .data(dir.path());
     let node = node.spawn().await.unwrap();
-    let (keep, owner) = (PutOptions::default().keep(true), Keypair::from_secret(&[3; 32]));
+    let (pin, owner) = (PutOptions::default().pin(true), Keypair::from_secret(&[3; 32]));
     let bytes: Vec<u8> = (0..400_000_u32)
         .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
         .collect();
-    let options = FileOptions::default().put(keep).code(Code::new(4, 2).unwrap());
+    let options = FileOptions::default().put(pin).code(Code::new(4, 2).unwrap());
     let file = node.files().put(&bytes[..], options, |_| ()).await.unwrap();
-    let value = node.put("a value", keep).await.unwrap().key;
+    let value = node.put("a value", pin).await.unwrap().key;
     let other = node.put("of others", PutOptions::default()).await.unwrap().key;
     let brief = node
-        .put("brief", keep.ttl(Duration::from_secs(10)))
+        .put("brief", pin.ttl(Duration::from_secs(10)))
         .await
         .unwrap()
         .key;
     let mut version = MutableOptions::default();
-    version.put = keep;
+    version.put = pin;
     // No peer can be asked which is the newest.
     version.seq = Some(1);
     let mutable = node.put_mutable(&owner, b"a", "one", version).await.unwrap().key;
     node.put_mutable(&owner, b"b", "one", version).await.unwrap();
     version.seq = Some(2);
     let deleted = node.delete_mutable(&owner, b"b", version).await.unwrap().key;
-    node.provide(&owner, value, b"here", keep).await.unwrap();
+    node.provide(&owner, value, b"here", pin).await.unwrap();
     let wanted = Key::from_limbs([7; 4]);
 
     let listing = node.files().pinned(vec![file.key, wanted]).await.unwrap();
@@ -106,13 +106,13 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         }
     );
 
-    let forgotten = holdings.forget(file.key, later).unwrap().unwrap();
+    let forgotten = holdings.unpin(file.key, later).unwrap().unwrap();
     assert_eq!((forgotten.records, forgotten.shared), (coded.records, 0));
-    assert_eq!(holdings.forget(mutable, later).unwrap().unwrap().records, 1);
-    assert_eq!(holdings.forget(value, later).unwrap().unwrap().records, 1);
+    assert_eq!(holdings.unpin(mutable, later).unwrap().unwrap().records, 1);
+    assert_eq!(holdings.unpin(value, later).unwrap().unwrap().records, 1);
     for key in [file.key, other, wanted] {
         assert_eq!(
-            holdings.forget(key, later).unwrap(),
+            holdings.unpin(key, later).unwrap(),
             None,
             "it is not the node's own"
         );
@@ -135,14 +135,14 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
 async fn a_running_node_unpins_a_file_without_damage_to_another_with_the_same_chunks() {
     let node = Node::builder().listen("127.0.0.1:0".parse().unwrap());
     let node = node.spawn().await.unwrap();
-    let keep = FileOptions::default().put(PutOptions::default().keep(true));
+    let pin = FileOptions::default().put(PutOptions::default().pin(true));
     let bytes: Vec<u8> = (0..400_000_u32)
         .map(|n| (n ^ (n >> 8) ^ (n >> 16)) as u8)
         .collect();
-    let whole = node.files().put(&bytes[..], keep, |_| ()).await.unwrap().key;
+    let whole = node.files().put(&bytes[..], pin, |_| ()).await.unwrap().key;
     let beginning = node
         .files()
-        .put(&bytes[..300_000], keep, |_| ())
+        .put(&bytes[..300_000], pin, |_| ())
         .await
         .unwrap()
         .key;

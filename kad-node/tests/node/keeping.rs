@@ -9,7 +9,7 @@ use kad_net::memory::{Conditions, Network};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
 use kad_store::{Limits, MemoryBackend, Put, Store};
 
-const KEEP: fn() -> PutOptions = || PutOptions::default().keep(true);
+const KEEP: fn() -> PutOptions = || PutOptions::default().pin(true);
 
 async fn node(network: &Network, n: u8, limits: Limits) -> Node<SocketAddr> {
     let (keypair, address) = (
@@ -67,15 +67,15 @@ async fn what_others_took_and_the_own_store_had_no_room_for_is_no_success() {
 #[tokio::test]
 async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     let (node, _other) = pair(3).await;
-    let (mut kept, mut full) = (0, 0);
+    let (mut pinned, mut full) = (0, 0);
     let values = (0..10).map(|number| format!("value {number}"));
     let told = node.put_many(values, KEEP(), |one| match one.outcome {
-        Ok(_) => kept += 1,
+        Ok(_) => pinned += 1,
         Err(NodeError::NoRoom) => full += 1,
         Err(error) => panic!("{error}"),
     });
     let report = told.await.unwrap();
-    assert_eq!((kept, full, report.failed), (3, 7, 7));
+    assert_eq!((pinned, full, report.failed), (3, 7, 7));
     let keys = (0..5).map(|number| Key::from_limbs([number, 0, 0, 0]));
     let mut failed = 0;
     let owner = Keypair::from_secret(&[9; 32]);
@@ -132,8 +132,8 @@ async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clo
     tokio::time::timeout(Duration::from_secs(60), published)
         .await
         .expect("others get what the node kept");
-    let kept = keeper.files().pinned(Vec::new()).await.unwrap();
-    assert_eq!((kept.holdings.len(), kept.damaged), (3, 0));
+    let pinned = keeper.files().pinned(Vec::new()).await.unwrap();
+    assert_eq!((pinned.holdings.len(), pinned.damaged), (3, 0));
     keeper.shutdown().await.unwrap();
     for value in values {
         let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());

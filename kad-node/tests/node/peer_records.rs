@@ -55,7 +55,7 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
     assert_eq!(served.peer_record, None);
 
     let client = node(RoleChoice::Client, Some(&first)).await;
-    assert!(client.is_read_only());
+    assert!(client.is_client());
     let found = finds(&third, &client, |found| {
         found
             .peer_record
@@ -64,7 +64,7 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
     })
     .await;
     let peer_record = found.peer_record.unwrap();
-    assert!(found.contact.is_none() && !peer_record.serves);
+    assert!(found.contact.is_none() && !peer_record.is_server);
     let own = client.local().address.to_string();
     let lan = peer_record
         .candidates

@@ -87,8 +87,8 @@ async fn a_full_store_keeps_what_is_nearest_and_tells_what_it_gave_up_and_refuse
     assert!(storage.evicted > 0 && storage.full_store > 0, "{storage:?}");
 
     // What a node keeps of its own has room all the same, and no sender.
-    let kept = second
-        .put("its own", PutOptions::default().keep(true))
+    let pinned = second
+        .put("its own", PutOptions::default().pin(true))
         .await
         .unwrap();
     let own: Vec<_> = held(&backend)
@@ -96,7 +96,7 @@ async fn a_full_store_keeps_what_is_nearest_and_tells_what_it_gave_up_and_refuse
         .filter(|record| record.own.is_some())
         .collect();
     assert_eq!(own.len(), 1);
-    assert_eq!((own[0].slot.key, own[0].source), (kept.key, Source::UNKNOWN));
+    assert_eq!((own[0].slot.key, own[0].source), (pinned.key, Source::UNKNOWN));
     assert_eq!(second.stats().await.unwrap().storage.records, 6);
 }
 

@@ -7,7 +7,7 @@ use kad_core::{Keypair, ReplicaClass};
 use kad_net::line::Line;
 use kad_net::memory::{Conditions, Network};
 use kad_node::files::FileOptions;
-use kad_node::{Node, PutOptions};
+use kad_node::{Node, PutOptions, RoleChoice};
 
 /// Nodes on fast lines.
 const HOLDERS: u8 = 9;
@@ -16,7 +16,11 @@ async fn node(network: &Network, n: u8, line: Line) -> Node<SocketAddr> {
     let keypair = Keypair::from_secret(&[n; 32]);
     let address = |n| SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000));
     let transport = network.join_over(keypair.node_id(), address(n), line);
-    let mut builder = Node::builder().read_only(n > HOLDERS);
+    let mut builder = Node::builder().role(if n > HOLDERS {
+        RoleChoice::Client
+    } else {
+        RoleChoice::Auto
+    });
     if n > 1 {
         builder = builder.bootstrap(address(1));
     }

@@ -284,11 +284,11 @@ class Storing(AgainstDaemons):
         self.assertEqual(await connection.request(fetch), wire.Fetched([]), "a client is no holder")
         # The first request as a server causes a PING, which this connection answers.
         async with asyncio.timeout(10):
-            while not (fetched := await connection.request(fetch, read_only=False)).records:
+            while not (fetched := await connection.request(fetch, client_mode=False)).records:
                 await asyncio.sleep(0.01)
         self.assertEqual([records.verify(found, NETWORK, self.now) for found in fetched.records], [record])
         everything = wire.Compare([(wire.Segment(0, 0), nothing)])
-        whole = await connection.request(everything, read_only=False)
+        whole = await connection.request(everything, client_mode=False)
         self.assertEqual(await connection.request(everything), wire.Compared([wire.Listed([])]))
         match whole.differences:
             case [wire.Listed(marks)]:

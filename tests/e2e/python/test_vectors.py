@@ -106,7 +106,7 @@ ANSWERS = {
     "rejected, unsupported": Rejected(0),
     "rejected, busy": Rejected(1),
     "rejected, malformed": Rejected(2),
-    "rejected, read-only": Rejected(3),
+    "rejected, client mode": Rejected(3),
     "rejected, stores nothing": Rejected(4),
 }
 PEER_RECORD = PeerRecord(
@@ -137,7 +137,7 @@ class Vectors(unittest.TestCase):
         cls.vectors = read_vectors()
 
     def test_every_vector_is_checked_here(self):
-        checked = set(HASHES) | set(REQUESTS) | set(ANSWERS) | {"ping, read-only"} | {f"record, {n}" for n in RECORDS}
+        checked = set(HASHES) | set(REQUESTS) | set(ANSWERS) | {"ping, client mode"} | {f"record, {n}" for n in RECORDS}
         self.assertEqual(set(self.vectors), checked)
 
     def test_hashes_and_keys(self):
@@ -158,8 +158,8 @@ class Vectors(unittest.TestCase):
             with self.subTest(name):
                 self.assertEqual(wire.encode(request).hex(), self.vectors[name].hex())
                 self.assertEqual(wire.decode_request(self.vectors[name]), (request, False))
-        self.assertEqual(wire.encode(Ping(), read_only=True), self.vectors["ping, read-only"])
-        self.assertEqual(wire.decode_request(self.vectors["ping, read-only"]), (Ping(), True))
+        self.assertEqual(wire.encode(Ping(), client_mode=True), self.vectors["ping, client mode"])
+        self.assertEqual(wire.decode_request(self.vectors["ping, client mode"]), (Ping(), True))
 
     def test_answers_both_ways(self):
         for name, answer in ANSWERS.items():

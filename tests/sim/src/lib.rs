@@ -31,7 +31,7 @@
 //!         let expiry = now + Duration::from_secs(3600);
 //!         let record = Record::immutable(&[value], expiry, world.rules(), now).expect("it is short");
 //!         keys.push(record.key());
-//!         world.ask(node, Command::Store { record, expected: None, keep: false, enough: usize::MAX });
+//!         world.ask(node, Command::Store { record, expected: None, pin: false, enough: usize::MAX });
 //!     }
 //!     for node in 0..world.len() {
 //!         if world.dice().chance(death) {

@@ -39,7 +39,7 @@ pub(crate) fn put_anywhere(
     let command = Command::Store {
         record,
         expected: None,
-        keep: false,
+        pin: false,
         enough,
     };
     (world.anyone(), command, slot)
@@ -51,7 +51,7 @@ pub(crate) fn publish(
     world: &mut World,
     count: usize,
     per_second: f64,
-    keep: bool,
+    pin: bool,
     mut by: impl FnMut(&mut World) -> usize,
     mut done: impl FnMut(u64),
 ) -> Vec<Slot> {
@@ -70,7 +70,7 @@ pub(crate) fn publish(
             let command = Command::Store {
                 record,
                 expected,
-                keep,
+                pin,
                 enough,
             };
             (by(world), command, ())

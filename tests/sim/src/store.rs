@@ -51,7 +51,7 @@ mod tests {
         let command = Command::Store {
             record,
             expected: None,
-            keep: true,
+            pin: true,
             enough: usize::MAX,
         };
         let _ = world.ask(0, command);

@@ -91,7 +91,7 @@ enum Arrival {
     Request {
         call: CallId,
         from: Contact<Place>,
-        read_only: bool,
+        client_mode: bool,
         to: Contact<Place>,
         request: Request,
     },
@@ -344,13 +344,13 @@ impl World {
             Arrival::Request {
                 call,
                 from,
-                read_only,
+                client_mode,
                 to,
                 request,
             } => {
                 self.trace.fold(to.address.number() as u64);
                 self.trace.request(&request);
-                self.on_request(call, from, read_only, to, request);
+                self.on_request(call, from, client_mode, to, request);
             }
             Arrival::Response { call, response } => {
                 self.trace.response(&response);
@@ -440,7 +440,7 @@ impl World {
                 Arrival::Request {
                     call,
                     from,
-                    read_only: false,
+                    client_mode: false,
                     to,
                     request,
                 },

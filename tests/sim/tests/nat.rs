@@ -34,7 +34,7 @@ fn servers(count: usize, seed: u64) -> World {
 
 fn add(world: &mut World, front: Front, choice: RoleChoice) -> usize {
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let id = world.dice().key().to_node_id();
     let number = world.add(id, Site::Scattered, &Arc::new(config));
     world.settle(number, front, choice);

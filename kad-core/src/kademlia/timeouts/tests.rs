@@ -181,7 +181,7 @@ impl Bench {
         let (outcome, effort) = self.run(Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough,
         });
         let Ok(Outcome::Stored { holders, .. }) = outcome else {
@@ -389,7 +389,7 @@ fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
     let (outcome, effort) = bench.run(Command::Store {
         record: record(b"one"),
         expected: None,
-        keep: false,
+        pin: false,
         enough: usize::MAX,
     });
     assert!(outcome.is_err(), "{outcome:?}");

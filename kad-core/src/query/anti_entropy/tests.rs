@@ -42,9 +42,11 @@ fn drawn(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
     loop {
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { .. }) => {
-                task.on_store(StoreReply::Summaries(vec![Fingerprint::default()]));
+                task.on_store_reply(StoreReply::Summaries(vec![Fingerprint::default()]));
             }
-            QueryAction::Store(StoreOp::Missing { marks, .. }) => task.on_store(StoreReply::Missing(marks)),
+            QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                task.on_store_reply(StoreReply::Missing(marks));
+            }
             QueryAction::Ask(peer, Request::Compare { .. }) => {
                 task.on_compared(peer.id, vec![Difference::Listed(marks(all))]);
             }
@@ -56,7 +58,9 @@ fn drawn(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
                 put = marks.len();
                 task.on_fetched(peer.id, given.cloned().collect());
             }
-            QueryAction::PutOthers { .. } => task.on_store(StoreReply::Put((0..put).map(&judge).collect())),
+            QueryAction::PutOthers { .. } => {
+                task.on_store_reply(StoreReply::Put((0..put).map(&judge).collect()));
+            }
             QueryAction::Finish => return fetched,
             other => panic!("{other:?}"),
         }
@@ -86,7 +90,7 @@ fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { segments }) => {
                 assert_eq!(segments, [Prefix::ALL.into()]);
-                task.on_store(StoreReply::Summaries(vec![sum(all)]));
+                task.on_store_reply(StoreReply::Summaries(vec![sum(all)]));
             }
             QueryAction::Ask(peer, Request::Compare { .. }) => {
                 compared += 1;
@@ -103,7 +107,7 @@ fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
                 let mut records: Vec<_> = seen.filter(|record| !known(record)).cloned().collect();
                 let more = records.len() > MAX_RECORDS;
                 records.truncate(MAX_RECORDS);
-                task.on_store(StoreReply::Fetched { records, more });
+                task.on_store_reply(StoreReply::Fetched { records, more });
             }
             QueryAction::Ask(peer, Request::Store { entries }) => {
                 let mut verdicts = Vec::new();
@@ -173,17 +177,17 @@ fn peers_that_bring_nothing_are_left_and_the_next_ones_are_visited_whatever_they
             match task.next(None, true) {
                 QueryAction::Store(StoreOp::Summarize { segments }) => {
                     let nothing = vec![Fingerprint::default(); segments.len()];
-                    task.on_store(StoreReply::Summaries(nothing));
+                    task.on_store_reply(StoreReply::Summaries(nothing));
                 }
                 QueryAction::Store(StoreOp::Missing { marks, .. }) => {
-                    task.on_store(StoreReply::Missing(marks));
+                    task.on_store_reply(StoreReply::Missing(marks));
                 }
                 QueryAction::Ask(peer, Request::Compare { .. }) if peer.address == HONEST => {
                     task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
                 }
                 QueryAction::Ask(peer, Request::Fetch { .. }) => task.on_fetched(peer.id, all.clone()),
                 QueryAction::PutOthers { entries, .. } => {
-                    task.on_store(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
+                    task.on_store_reply(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
                 }
                 QueryAction::Ask(peer, Request::Compare { parts }) => asked.push((peer.id, parts.len())),
                 QueryAction::Wait => break,
@@ -216,7 +220,7 @@ fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
         loop {
             match task.next(None, true) {
                 QueryAction::Store(StoreOp::Summarize { .. }) => {
-                    task.on_store(StoreReply::Summaries(vec![own]));
+                    task.on_store_reply(StoreReply::Summaries(vec![own]));
                 }
                 QueryAction::Ask(peer, Request::Compare { .. }) => {
                     // It waits for the answer before it asks another one.

@@ -76,7 +76,7 @@ fn read(
         want: Want::Record,
     };
     let mut task = FindValueTask::<u32>::new(ask, Read::Gather(10_000), Region::new(key, 20, None));
-    task.on_store(StoreReply::Failed);
+    task.on_store_reply(StoreReply::Failed);
     let holder = Contact::new(NodeId::from_limbs([9; 4]), 0);
     let (mut asked, mut pages) = (ask, 0);
     loop {

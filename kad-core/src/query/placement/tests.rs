@@ -26,7 +26,7 @@ fn placement(seed: u64, nodes: usize, me: bool) -> RegionPlacement<u32> {
     let policy = PlacementPolicy {
         k: K,
         me: me.then(&mut id),
-        population: None,
+        network_size: None,
         bytes_in_flight: usize::MAX,
         offered_from: usize::MAX,
         enough: K,
@@ -196,7 +196,7 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
     let policy = PlacementPolicy {
         k: K,
         me: None,
-        population: None,
+        network_size: None,
         bytes_in_flight: usize::MAX,
         offered_from: usize::MAX,
         enough: K,

@@ -23,16 +23,16 @@ fn region(record: &Record) -> Prefix {
     Prefix::new(record.key().to_limbs()[0], 1)
 }
 
-fn task(records: Vec<Record>, keep: bool) -> Publish<u32> {
+fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
     let policy = PlacementPolicy {
         k: K,
         me: None,
-        population: None,
+        network_size: None,
         bytes_in_flight: usize::MAX,
         offered_from: usize::MAX,
         enough: K,
     };
-    Publish::given(region(&records[0]), records, keep, policy)
+    Publish::given(region(&records[0]), records, pin, policy)
 }
 
 fn node(n: u32) -> Contact<u32> {

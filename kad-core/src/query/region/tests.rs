@@ -42,7 +42,7 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
         let farthest = distance(found[K - 1]);
         samples.take(Instant::ZERO, found.len(), K, farthest, K);
     }
-    samples.population(K).expect("it has looked")
+    samples.network_size(K).expect("it has looked")
 }
 
 /// For random keys in networks of this size: how often the k nearest are classed as a Sybil cluster, and how often one
@@ -50,8 +50,8 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
 fn crowds(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
     let (mut crowds, mut suspects) = (0, 0);
     for _ in 0..keys {
-        let population = estimate(rng, nodes, lookups);
-        let region = Region::new(Key::default(), K, Some(population));
+        let network_size = estimate(rng, nodes, lookups);
+        let region = Region::new(Key::default(), K, Some(network_size));
         let mut found = nearest(rng, nodes - 1, 2 * K);
         let first = found[0];
         found.extend((0..sybils).map(|_| first * uniform(rng)));

@@ -84,13 +84,13 @@ extern "C" fn main() -> i32 {
     machine.query(now, command, &mut outbox);
     let asks = matches!(outbox.pop(), Some(Output::Request { to, .. }) if to.id == peer);
     let from = Contact::new(peer, 2);
-    let (read_only, reply_to, request) = (true, ReplyId(1), Request::Ping);
+    let (client_mode, reply_to, request) = (true, ReplyId(1), Request::Ping);
     machine.handle(
         now,
         Input::Request {
             from,
             authenticated: true,
-            read_only,
+            client_mode,
             reply_to,
             request,
         },

@@ -44,14 +44,14 @@ pub(super) struct AskedPeer {
     pub(super) ask_at: Instant,
     /// When its connection needs traffic to stay open.
     pub(super) wake_at: Instant,
-    pub(super) serves: bool,
+    pub(super) is_server: bool,
 }
 
 impl Agent {
     /// Number of connected servers.
     #[must_use]
     pub fn servers(&self) -> usize {
-        self.asked.values().filter(|asked| asked.serves).count()
+        self.asked.values().filter(|asked| asked.is_server).count()
     }
 
     /// Whether more peers would help: observations, servers or relays are missing.
@@ -124,7 +124,7 @@ impl Agent {
 
     fn dialled_servers(&self, family: Family) -> usize {
         let fits = |asked: &&AskedPeer| {
-            asked.serves && asked.connection.dialled && Family::of(asked.connection.at.ip()) == family
+            asked.is_server && asked.connection.dialled && Family::of(asked.connection.at.ip()) == family
         };
         self.asked.values().filter(fits).count()
     }
@@ -156,7 +156,7 @@ impl Agent {
             return None;
         }
         let inbound = self.asked.iter().filter(|(_, asked)| !asked.connection.dialled);
-        let gone = inbound.min_by_key(|(_, asked)| asked.serves);
+        let gone = inbound.min_by_key(|(_, asked)| asked.is_server);
         let gone = gone.map(|(peer, _)| *peer)?;
         self.asked.remove(&gone);
         Some(gone)
@@ -172,7 +172,7 @@ impl Agent {
             connection,
             ask_at: now + FRESH,
             wake_at: now + self.config.idle_timeout / 4 * 3,
-            serves: known.is_some_and(|known| known.serves),
+            is_server: known.is_some_and(|known| known.is_server),
         };
         self.asked.insert(peer, asked);
         let request = ReachRequest::Hello;
@@ -193,7 +193,7 @@ impl Agent {
         tracing::debug!(%peer, at = %connection.at, ?answer, "a peer was asked where it sees this node");
         let Ok(ReachAnswer::Hello {
             observed,
-            serves,
+            is_server,
             relays,
             also,
         }) = answer
@@ -204,17 +204,17 @@ impl Agent {
             }
             // A busy peer keeps its state.
             if answer != Err(NoAnswer::Refused(ReachRefusal::Busy)) {
-                asked.serves = false;
+                asked.is_server = false;
                 self.lose_server(now, peer, out);
             }
             return;
         };
-        asked.serves = serves;
+        asked.is_server = is_server;
         let (ip, dialled) = (connection.at.ip(), connection.dialled);
         if dialled {
             self.vote(now, connection.at, observed, out);
         }
-        if serves {
+        if is_server {
             if dialled {
                 self.check(now, reachability::Event::HelperKnown { helper: peer, ip }, out);
             }
@@ -228,7 +228,7 @@ impl Agent {
             self.lose_server(now, peer, out);
         }
         // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
-        if dialled || serves {
+        if dialled || is_server {
             self.on_server_addresses(now, &connection, relays && dialled, also, out);
         }
     }
@@ -280,7 +280,7 @@ impl Agent {
     /// A target did not probe. It is asked again later whether it is a server.
     pub(super) fn on_idle_target(&mut self, now: Instant, target: NodeId, out: &mut Vec<Action>) {
         if let Some(asked) = self.asked.get_mut(&target) {
-            (asked.ask_at, asked.serves) = (now + AGAIN, false);
+            (asked.ask_at, asked.is_server) = (now + AGAIN, false);
         }
         self.lose_server(now, target, out);
     }
@@ -303,7 +303,7 @@ impl Agent {
         if self.role() != Role::Server || !self.asks() {
             return None;
         }
-        let servers = self.asked.values().filter(|asked| asked.serves);
+        let servers = self.asked.values().filter(|asked| asked.is_server);
         let mapping = self.needs_mapping().then_some(self.mapping_until);
         servers.map(|server| server.wake_at).chain(mapping).min()
     }
@@ -313,7 +313,7 @@ impl Agent {
         if self.next_keep_alive().is_none_or(|next| next > now) {
             return;
         }
-        let servers = self.asked.values().filter(|asked| asked.serves);
+        let servers = self.asked.values().filter(|asked| asked.is_server);
         let due = servers.clone().filter(|server| server.wake_at <= now);
         let mut due: Vec<Connection> = due.map(|server| server.connection).collect();
         if self.needs_mapping() && self.mapping_until <= now {
@@ -347,14 +347,14 @@ mod tests {
     #[test]
     fn a_full_list_has_room_for_dialled_peers_only_and_loses_inbound_ones() {
         let id = |n: u64| NodeId::from_limbs([n, 0, 0, 0]);
-        let asked = |n: u64, dialled, serves| AskedPeer {
+        let asked = |n: u64, dialled, is_server| AskedPeer {
             connection: Connection {
                 dialled,
                 ..connection(n)
             },
             ask_at: Instant::ZERO,
             wake_at: Instant::ZERO,
-            serves,
+            is_server,
         };
         let mut agent = agent();
         for n in 0..MAX_ASKED as u64 - 2 {

@@ -24,9 +24,9 @@ impl Agent {
         out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
         let (peer, leg, relayed) = (from.peer, from.at, from.is_relayed);
-        let serves = self.relays_for_others(relay);
+        let is_server = self.relays_for_others(relay);
         match *request {
-            ReachRequest::Reserve if serves => {
+            ReachRequest::Reserve if is_server => {
                 let reserve = relay::Event::Reserve { peer, leg, relayed };
                 match Self::account(now, relay, reserve, out) {
                     Some(relay::Action::Reserved { lifetime, .. }) => {
@@ -37,11 +37,11 @@ impl Agent {
                     other => Err(refusal(other)),
                 }
             }
-            ReachRequest::Keep if serves && relay.has_reservation(peer) => {
+            ReachRequest::Keep if is_server && relay.has_reservation(peer) => {
                 self.note_client(relay, from);
                 Ok(ReachAnswer::Kept { observed: leg })
             }
-            ReachRequest::Open { to } if serves => {
+            ReachRequest::Open { to } if is_server => {
                 let open = relay::Event::Open {
                     peer,
                     leg,

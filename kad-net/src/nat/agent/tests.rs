@@ -57,7 +57,7 @@ impl Node {
             let answer = match request {
                 ReachRequest::Hello => ReachAnswer::Hello {
                     observed,
-                    serves: true,
+                    is_server: true,
                     relays: true,
                     also: None,
                 },

@@ -451,8 +451,8 @@ proptest! {
         };
         let node = story();
         prop_assert_eq!(&node.roles, &story().roles);
-        let serves = node.machine.role() == Role::Server;
-        prop_assert!(!serves || node.machine.reachable().count() == 1);
+        let is_server = node.machine.role() == Role::Server;
+        prop_assert!(!is_server || node.machine.reachable().count() == 1);
         let mut before = (at(0), Role::Client);
         for &(when, role) in &node.roles {
             prop_assert!(role != before.1);

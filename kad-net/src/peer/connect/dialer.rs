@@ -213,10 +213,11 @@ async fn try_all(
         let inner = search.inner.lock();
         (inner.peer_record.clone(), inner.hints.clone(), inner.asked)
     };
-    let relays = relays::ways(&peer_record, |ip| !is_unroutable(ip));
+    let relays = relays::usable_relays(&peer_record, |ip| !is_unroutable(ip));
     let relays_are_elsewhere = relays.is_empty() && !peer_record.relays.is_empty();
-    let mut ways: FuturesUnordered<BoxFuture<'_, Result<Found, DialError>>> = FuturesUnordered::new();
-    ways.push(
+    let mut usable_relays: FuturesUnordered<BoxFuture<'_, Result<Found, DialError>>> =
+        FuturesUnordered::new();
+    usable_relays.push(
         direct::dial(network, session, &peer_record, &hints)
             .map(|dialled| dialled.map(|()| Found::Direct))
             .boxed(),
@@ -232,13 +233,13 @@ async fn try_all(
             }
             through(network, session, relay).await
         };
-        ways.push(through.boxed());
+        usable_relays.push(through.boxed());
     }
     let mut errors = Vec::new();
     if relays_are_elsewhere {
         errors.push(DialError::OtherFamily);
     }
-    while let Some(way) = ways.next().await {
+    while let Some(way) = usable_relays.next().await {
         match way {
             Ok(Found::Direct) => return Ok(()),
             Ok(Found::Relayed) => {}

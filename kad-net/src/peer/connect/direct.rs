@@ -188,7 +188,7 @@ fn of_peer_record(
                 PathKind::Mapped,
                 "dialled at a port that the peer's router forwards",
             ),
-            CandidateKind::Observed if peer_record.serves => (direct, "dialled where the peer is seen"),
+            CandidateKind::Observed if peer_record.is_server => (direct, "dialled where the peer is seen"),
             CandidateKind::Observed | CandidateKind::Relayed => return None,
         };
         Some(Target { address, kind, why })
@@ -306,9 +306,9 @@ mod tests {
             [],
             "an address of an interface means nothing elsewhere"
         );
-        neighbour.serves = true;
+        neighbour.is_server = true;
         assert_eq!(told(&neighbour, &met_in_v6, &elsewhere)[0].0, PathKind::DirectV6);
-        peer_record.serves = true;
+        peer_record.is_server = true;
         assert_eq!(
             told(&peer_record, &met_there, &elsewhere).last().unwrap().1,
             "8.8.8.8:4001"

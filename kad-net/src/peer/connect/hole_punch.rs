@@ -110,8 +110,8 @@ impl Attempt {
         let _: Option<()> = self.unless_over(self.carry_on(&mut doing)).await;
         if doing.sent && !doing.punch.is_direct() {
             let now = self.network.now();
-            let mut silences = self.network.connector.silences.lock();
-            silences.note(now, self.whom(), now + ONCE_IN);
+            let mut punch_backoff = self.network.connector.punch_backoff.lock();
+            punch_backoff.note(now, self.whom(), now + ONCE_IN);
         }
     }
 
@@ -122,7 +122,7 @@ impl Attempt {
         let silence = self
             .network
             .connector
-            .silences
+            .punch_backoff
             .lock()
             .until(self.network.now(), &self.whom());
         if let (Some(until), true) = (silence, asks) {

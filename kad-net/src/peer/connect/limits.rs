@@ -136,17 +136,17 @@ mod tests {
 
     #[test]
     fn pauses_end_and_their_number_is_limited() {
-        let mut silences = PunchBackoff::default();
+        let mut punch_backoff = PunchBackoff::default();
         let peer = |n: u64| (NodeId::from_limbs([n, 0, 0, 0]), Family::V4);
-        silences.note(at(0), peer(1), at(35));
-        assert_eq!(silences.until(at(34), &(peer(1).0, Family::V6)), None);
-        assert_eq!(silences.until(at(34), &peer(1)), Some(at(35)));
-        assert_eq!(silences.until(at(35), &peer(1)), None);
-        assert_eq!(silences.until(at(0), &peer(2)), None);
+        punch_backoff.note(at(0), peer(1), at(35));
+        assert_eq!(punch_backoff.until(at(34), &(peer(1).0, Family::V6)), None);
+        assert_eq!(punch_backoff.until(at(34), &peer(1)), Some(at(35)));
+        assert_eq!(punch_backoff.until(at(35), &peer(1)), None);
+        assert_eq!(punch_backoff.until(at(0), &peer(2)), None);
         for n in 0..1000 {
-            silences.note(at(1), peer(n), at(36 + n));
+            punch_backoff.note(at(1), peer(n), at(36 + n));
         }
-        assert_eq!(silences.0.len(), MAX_SILENCES);
-        assert!(silences.until(at(2), &peer(999)).is_some());
+        assert_eq!(punch_backoff.0.len(), MAX_SILENCES);
+        assert!(punch_backoff.until(at(2), &peer(999)).is_some());
     }
 }

@@ -16,7 +16,7 @@ use crate::wire::peer_record::PeerRecord;
 /// The relays of a peer record, each in one address family. `leads` says whether this machine has a route. IPv6 comes
 /// first, as it is easiest to punch, and the families alternate, as one of them may be broken. Unreachable relays are
 /// left out.
-pub(crate) fn ways(
+pub(crate) fn usable_relays(
     peer_record: &PeerRecord<QuicAddress>,
     leads: impl Fn(IpAddr) -> bool,
 ) -> Vec<Contact<QuicAddress>> {
@@ -77,8 +77,8 @@ mod tests {
     }
 
     fn told(peer_record: &PeerRecord<QuicAddress>, leads: impl Fn(IpAddr) -> bool) -> Vec<String> {
-        let ways = ways(peer_record, leads);
-        ways.iter().map(|way| way.address.to_string()).collect()
+        let usable_relays = usable_relays(peer_record, leads);
+        usable_relays.iter().map(|way| way.address.to_string()).collect()
     }
 
     const V4: [&str; 3] = ["9.0.0.1:1", "9.0.0.2:1", "9.0.0.3:1"];

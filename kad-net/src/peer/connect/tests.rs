@@ -227,7 +227,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
             .one
             .peers
             .connector
-            .silences
+            .punch_backoff
             .lock()
             .until(world.one.peers.now(), &peer)
             .is_some()

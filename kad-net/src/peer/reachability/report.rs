@@ -97,7 +97,7 @@ impl NetworkReport {
                 known => known,
             },
             relays: self.relays.clone(),
-            serves: self.role == Role::Server,
+            is_server: self.role == Role::Server,
         }
     }
 }
@@ -135,7 +135,7 @@ mod tests {
             (CandidateKind::Observed, "8.8.8.8:4001"),
         ];
         assert_eq!(told, expected.map(|(kind, text)| (kind, text.to_owned())));
-        assert!(!peer_record.serves);
+        assert!(!peer_record.is_server);
         assert!(
             PeerRecord::decode(&peer_record.encode().unwrap(), crate::wire::Scope::Any).unwrap()
                 == peer_record

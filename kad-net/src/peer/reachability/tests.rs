@@ -233,7 +233,7 @@ async fn one(
 fn honest(observed: SocketAddr) -> ReachAnswer {
     ReachAnswer::Hello {
         observed,
-        serves: true,
+        is_server: true,
         relays: false,
         also: None,
     }

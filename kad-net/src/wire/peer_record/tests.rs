@@ -26,7 +26,7 @@ fn full() -> PeerRecord<SocketAddr> {
         ],
         class: NatClass::EndpointIndependent,
         relays: vec![relay(7, "198.51.100.1:4001"), relay(8, "198.51.100.2:4001")],
-        serves: false,
+        is_server: false,
     }
 }
 
@@ -109,7 +109,10 @@ fn unknown_fields_of_later_versions_are_skipped() {
         \x01\x05\x02hi";
     let peer_record = PeerRecord::<SocketAddr>::decode(value, Scope::Global).unwrap();
     assert_eq!(peer_record.candidates, [candidate(Observed, "203.0.113.7:4001")]);
-    assert_eq!((peer_record.class, peer_record.serves), (NatClass::Unknown, true));
+    assert_eq!(
+        (peer_record.class, peer_record.is_server),
+        (NatClass::Unknown, true)
+    );
 }
 
 #[test]
@@ -124,7 +127,7 @@ fn the_largest_peer_record_is_well_below_the_limit() {
         candidates: vec![one; MAX_CANDIDATES],
         class: NatClass::EndpointDependent,
         relays: (0..MAX_RESERVED).map(|_| relay(1, "1.1.1.1:4001")).collect(),
-        serves: true,
+        is_server: true,
     };
     // The protocol allows three more sockets per relay than `SocketAddr` has.
     let missing = MAX_RESERVED * (address.len() * 20 - 8);
@@ -137,7 +140,7 @@ proptest! {
         candidates in prop::collection::vec((0usize..4, any::<SocketAddr>()), 0..=MAX_CANDIDATES),
         relays in prop::collection::vec((any::<[u8; ID_BYTES]>(), any::<SocketAddr>()), 0..=MAX_RESERVED),
         class in 0u8..3,
-        serves: bool,
+        is_server: bool,
     ) {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let candidates: Vec<_> = candidates
@@ -146,7 +149,7 @@ proptest! {
             .filter(|candidate| Scope::Any.admits(candidate.address))
             .collect();
         let relays = relays.into_iter().map(|(id, address)| Contact::new(NodeId::from_bytes(id), canonical(address)));
-        let peer_record = PeerRecord { candidates, class: class_from_number(class), relays: relays.collect(), serves };
+        let peer_record = PeerRecord { candidates, class: class_from_number(class), relays: relays.collect(), is_server };
         prop_assert_eq!(PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any), Ok(peer_record));
     }
 

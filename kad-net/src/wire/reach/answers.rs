@@ -23,12 +23,12 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
     match answer {
         ReachAnswer::Hello {
             observed,
-            serves,
+            is_server,
             relays,
             ..
         } => {
             write_socket(&mut body, *observed)?;
-            body.value(&u8::from(*serves))?;
+            body.value(&u8::from(*is_server))?;
             body.value(&u8::from(*relays))?;
         }
         ReachAnswer::Done => {}
@@ -75,7 +75,7 @@ pub(super) fn read(
     Ok(match asked {
         kind::HELLO => ReachAnswer::Hello {
             observed: read_socket(body)?,
-            serves: read_flag(body)?,
+            is_server: read_flag(body)?,
             relays: read_flag(body)?,
             // The extension is read at the end of the frame.
             also: None,

@@ -94,14 +94,14 @@ async fn text(running: &Running) -> Result<String, NodeError> {
     let is_healthy = problems(node, core.contacts, disk).is_empty();
     let flag = |is_set: bool| Some(f64::from(is_set));
     let number = |number: u64| Some(number as f64);
-    let size = core.population.map(|size| size.nodes as f64);
+    let size = core.network_size.map(|size| size.nodes as f64);
     let clock = core.clock_offset.map(|offset| offset as f64);
     let flush_seconds = Some(storage.flush_micros as f64 / 1e6);
     let refused = core.rejected + transport.requests_refused;
     #[rustfmt::skip]
     let metrics = [
         ("kad_healthy", "Whether the node can do its work; 'kad-node status' says why not", flag(is_healthy)),
-        ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_read_only())),
+        ("kad_server_mode", "Whether the node is in server mode", flag(!node.is_client())),
         ("kad_contacts", "Contacts in the routing table", Some(core.contacts as f64)),
         ("kad_network_nodes", "Estimated number of nodes in the network", size),
         ("kad_clock_offset_seconds", "Clocks of the peers minus that of this machine", clock),

@@ -433,7 +433,7 @@ impl<A: WireAddress> Search<A> {
         }
         let record = PeerRecord::<QuicAddress> {
             candidates,
-            serves: true,
+            is_server: true,
             ..PeerRecord::default()
         };
         // The clock may have been set back.

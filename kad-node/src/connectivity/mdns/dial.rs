@@ -67,7 +67,7 @@ mod tests {
             host.dial(Neighbour {
                 id,
                 addresses: vec![address(n)],
-                serves: true,
+                is_server: true,
             })
             .await
         };

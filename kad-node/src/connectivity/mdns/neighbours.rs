@@ -27,7 +27,7 @@ pub(crate) struct Neighbour {
     pub(crate) id: NodeId,
     pub(crate) addresses: Vec<SocketAddr>,
     /// Whether it announces server mode.
-    pub(crate) serves: bool,
+    pub(crate) is_server: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Neighbours {
             return;
         }
         if self.known.len() >= MAX_NEIGHBOURS {
-            let Some(gone) = self.replaceable(now, neighbour.serves) else {
+            let Some(gone) = self.replaceable(now, neighbour.is_server) else {
                 return;
             };
             self.known.remove(&gone);
@@ -99,7 +99,7 @@ impl Neighbours {
             return None;
         }
         let due = self.known.values().filter_map(|(neighbour, state)| match state {
-            DialState::Due(at) if neighbour.serves => Some(*at),
+            DialState::Due(at) if neighbour.is_server => Some(*at),
             _ => None,
         });
         Some(due.min()?.max(self.next_dial))
@@ -111,7 +111,7 @@ impl Neighbours {
             return None;
         }
         let due = |(neighbour, state): &(Neighbour, DialState)| {
-            neighbour.serves && matches!(state, DialState::Due(at) if *at <= now)
+            neighbour.is_server && matches!(state, DialState::Due(at) if *at <= now)
         };
         let (neighbour, state) = self.known.values_mut().find(|known| due(known))?;
         *state = DialState::Dialled;
@@ -146,16 +146,16 @@ impl Neighbours {
 
     /// Selects the neighbour to replace when the list is full: for a server, one in client mode; otherwise one that did
     /// not answer. Neighbours that answered stay.
-    fn replaceable(&self, now: Instant, serves: bool) -> Option<NodeId> {
+    fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
         let find = |is_it: &dyn Fn(&(Neighbour, DialState)) -> bool| {
             let found = self.known.iter().find(|(_, known)| is_it(known));
             found.map(|(id, _)| *id)
         };
         let is_client =
-            |(known, state): &(Neighbour, DialState)| !known.serves && *state != DialState::Dialled;
+            |(known, state): &(Neighbour, DialState)| !known.is_server && *state != DialState::Dialled;
         let did_not_answer =
             |(_, state): &(Neighbour, DialState)| matches!(state, DialState::Due(at) if *at > now);
-        let client = serves.then(|| find(&is_client)).flatten();
+        let client = is_server.then(|| find(&is_client)).flatten();
         client.or_else(|| find(&did_not_answer))
     }
 
@@ -192,7 +192,7 @@ mod tests {
         Neighbour {
             id: id(n),
             addresses: addresses.iter().map(|text| text.parse().unwrap()).collect(),
-            serves: true,
+            is_server: true,
         }
     }
 
@@ -248,7 +248,7 @@ mod tests {
     fn a_client_is_remembered_but_not_dialled() {
         let mut neighbours = none();
         let client = Neighbour {
-            serves: false,
+            is_server: false,
             ..neighbour(1, &["192.168.1.7:4001"])
         };
         neighbours.found(at(0), client);
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_server_replaces_a_client_when_the_list_is_full() {
         let is_client = |n| Neighbour {
-            serves: false,
+            is_server: false,
             ..neighbour(n, &["192.168.1.7:4001"])
         };
         let mut neighbours = none();
@@ -278,7 +278,7 @@ mod tests {
         for n in 101..=163 {
             neighbours.found(at(2), neighbour(n, &["192.168.1.9:4001"]));
         }
-        assert!(neighbours.known.values().all(|(known, _)| known.serves));
+        assert!(neighbours.known.values().all(|(known, _)| known.is_server));
         neighbours.found(at(2), neighbour(202, &["192.168.1.9:4001"]));
         assert!(neighbours.addresses(&id(202)).is_empty());
     }

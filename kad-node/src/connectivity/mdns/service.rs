@@ -33,7 +33,7 @@ pub(crate) struct Announcement {
     pub(crate) asked: Vec<SocketAddr>,
     /// The actual listening addresses.
     pub(crate) bound: Vec<SocketAddr>,
-    pub(crate) serves: bool,
+    pub(crate) is_server: bool,
     /// False for a short-lived node, which only listens for others.
     pub(crate) announces: bool,
 }
@@ -58,7 +58,7 @@ impl Announcement {
         let mut properties = vec![
             (ID, id.clone()),
             (NETWORK, self.network.to_string()),
-            (SERVES, u8::from(self.serves).to_string()),
+            (SERVES, u8::from(self.is_server).to_string()),
         ];
         if let Some(port) = port_v6 {
             properties.push((PORT_V6, port.to_string()));
@@ -182,6 +182,6 @@ fn read(service: &ResolvedService, network: &str) -> Option<Neighbour> {
         addresses: (service.addresses.iter())
             .map(|ip| address(ip.to_ip_addr()))
             .collect(),
-        serves: property(SERVES) == Some("1"),
+        is_server: property(SERVES) == Some("1"),
     })
 }

@@ -38,7 +38,7 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> Heard {
         network: NetworkId::new(network, &Parameters::default()),
         asked: listens.clone(),
         bound: listens,
-        serves: true,
+        is_server: true,
         announces: true,
     };
     let (dialled, dials) = mpsc::channel(64);

@@ -75,7 +75,7 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
             candidates: vec![observed],
             class: NatClass::EndpointDependent,
             relays: vec![kad_core::Contact::new(keypair(relay).node_id(), address(relay))],
-            serves: false,
+            is_server: false,
         },
     }
 }
@@ -122,7 +122,13 @@ fn peer_record_is<'a>(
 async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     let (network, nodes) = network(1).await;
     let (_sender, presence) = watch::channel(relayed(2));
-    let client = started(&network, 9, Node::builder().read_only(true), Some(presence)).await;
+    let client = started(
+        &network,
+        9,
+        Node::builder().role(crate::RoleChoice::Client),
+        Some(presence),
+    )
+    .await;
     let peer_record = relayed(2).peer_record;
     for node in &nodes {
         finds(node, client.id(), peer_record_is(&peer_record)).await;
@@ -149,7 +155,13 @@ async fn a_node_without_a_peer_record_is_not_found() {
     let client = started(&network, 9, without_record, Some(presence)).await;
     // When the record of a node that was started later is found, the first one has had enough time.
     let (_sender, presence) = watch::channel(relayed(3));
-    let other = started(&network, 10, Node::builder().read_only(true), Some(presence)).await;
+    let other = started(
+        &network,
+        10,
+        Node::builder().role(crate::RoleChoice::Client),
+        Some(presence),
+    )
+    .await;
     finds(&nodes[0], other.id(), peer_record_is(&relayed(3).peer_record)).await;
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
 }
@@ -157,7 +169,7 @@ async fn a_node_without_a_peer_record_is_not_found() {
 #[tokio::test]
 async fn changed_addresses_are_published() {
     let (network, nodes) = network(3).await;
-    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
     let (sender, presence) = watch::channel(relayed(2));
     let withdrawal = keeper(&client, presence).start();
     finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -185,7 +197,7 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
                 address: address(200),
                 kind: CandidateKind::Observed,
             }],
-            serves: true,
+            is_server: true,
             ..PeerRecord::default()
         },
     };
@@ -195,8 +207,8 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         peer_record: PeerRecord::default(),
     };
     let (network, nodes) = network(8).await;
-    let client = node(&network, 9, Node::builder().read_only(true)).await;
-    let other = node(&network, 10, Node::builder().read_only(true)).await;
+    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
+    let other = node(&network, 10, Node::builder().role(crate::RoleChoice::Client)).await;
     let (sender, presence) = watch::channel(relayed(2));
     let withdrawal = keeper(&client, presence).start();
     let (other_sender, presence) = watch::channel(relayed(2));
@@ -238,7 +250,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
         .put_mutable(&keypair(9), b"", value, ahead)
         .await
         .unwrap();
-    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
     let (_sender, presence) = watch::channel(relayed(2));
     let _farewell = keeper(&client, presence).start();
     finds(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -246,13 +258,13 @@ async fn a_node_whose_clock_was_set_back_is_found() {
 
 #[tokio::test]
 async fn a_server_without_a_verified_address_publishes_no_record() {
-    let publishes = |kind, serves| {
+    let publishes = |kind, is_server| {
         let peer_record = PeerRecord::<SocketAddr> {
             candidates: vec![Candidate {
                 address: address(1),
                 kind,
             }],
-            serves,
+            is_server,
             ..PeerRecord::default()
         };
         let (role, probe_progress) = (Role::Server, ProbeProgress::Heard);
@@ -271,7 +283,7 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
 #[tokio::test]
 async fn peer_records_of_denied_nodes_are_not_returned() {
     let (network, nodes) = network(5).await;
-    let client = node(&network, 9, Node::builder().read_only(true)).await;
+    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
     let (_sender, presence) = watch::channel(relayed(2));
     let _farewell = keeper(&client, presence).start();
     finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -293,7 +305,7 @@ async fn the_role_follows_reachability_and_others_notice() {
     let (sender, presence) = watch::channel(relayed(2));
     let node = started(&network, 9, Node::builder(), Some(presence)).await;
     let mut role = node.role();
-    assert!(node.is_read_only() && !node.stores());
+    assert!(node.is_client() && !node.stores());
     let is_known = async |wanted: bool| {
         let looking = async {
             loop {
@@ -307,12 +319,12 @@ async fn the_role_follows_reachability_and_others_notice() {
         };
         tokio::time::timeout(PATIENCE, looking).await.unwrap();
     };
-    for serves in [true, false, true, false] {
-        sender.send_modify(|presence| presence.role = if serves { Role::Server } else { Role::Client });
-        let wanted = if serves { Role::Server } else { Role::Client };
+    for is_server in [true, false, true, false] {
+        sender.send_modify(|presence| presence.role = if is_server { Role::Server } else { Role::Client });
+        let wanted = if is_server { Role::Server } else { Role::Client };
         role.wait_for(|role| *role == wanted).await.unwrap();
-        assert_eq!((node.is_read_only(), node.stores()), (!serves, serves));
-        is_known(serves).await;
+        assert_eq!((node.is_client(), node.stores()), (!is_server, is_server));
+        is_known(is_server).await;
     }
 }
 
@@ -327,9 +339,9 @@ async fn a_configured_role_does_not_follow_reachability() {
         Some(presence),
     )
     .await;
-    assert!(!node.is_read_only());
+    assert!(!node.is_client());
     sender.send_modify(|presence| presence.role = Role::Client);
     sender.send_modify(|presence| presence.peer_record.class = NatClass::Unknown);
     tokio::task::yield_now().await;
-    assert!(!node.is_read_only());
+    assert!(!node.is_client());
 }

@@ -67,13 +67,13 @@ impl<T: Transport> Driver<T> {
             repair_bytes: self.parts.repair_bytes.clone(),
             policy: self.parts.policy.clone(),
         };
-        let (read_only, completions) = (self.parts.read_only, self.completions.clone());
+        let (client_mode, completions) = (self.parts.client_mode, self.completions.clone());
         let task = tokio::spawn(async move {
             let (reporter, mut progress) = watch::channel(false);
             let report = |sent| {
                 reporter.send_replace(sent);
             };
-            let asked = exchange.run(id, &to, read_only, &request, &report);
+            let asked = exchange.run(id, &to, client_mode, &request, &report);
             tokio::pin!(asked);
             let completion = loop {
                 tokio::select! {
@@ -142,7 +142,7 @@ impl<T: Transport> Driver<T> {
     }
 
     /// Pins a record without publishing it.
-    pub(super) fn keep(&mut self, record: Record, due: UnixTime, answer: oneshot::Sender<Verdict>) {
+    pub(super) fn pin(&mut self, record: Record, due: UnixTime, answer: oneshot::Sender<Verdict>) {
         let (entries, source) = (vec![record.into()], Source::UNKNOWN);
         // If the store's queue is full, the sender is dropped, which the caller takes for a failure.
         let _ = self
@@ -389,11 +389,11 @@ impl<T: Transport> Exchange<T> {
         &self,
         id: RequestId,
         to: &Contact<T::Address>,
-        read_only: bool,
+        client_mode: bool,
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Completion<T::Address> {
-        let frame = match self.codec.encode_request(unix_now(), read_only, request) {
+        let frame = match self.codec.encode_request(unix_now(), client_mode, request) {
             Ok(frame) => frame,
             Err(error) => {
                 tracing::debug!(%error, "a request could not be encoded");

@@ -13,12 +13,12 @@ use crate::storage::data_directory::DataDirectory;
 /// A data directory, locked while this value exists.
 pub struct Holdings {
     rules: Rules,
-    kept: PinnedFiles,
+    pinned: PinnedFiles,
     store: Store,
     _directory: DataDirectory,
 }
 
-/// Result of [`Holdings::forget`].
+/// Result of [`Holdings::unpin`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forgotten {
@@ -76,7 +76,7 @@ impl Holdings {
         let network = NetworkId::new(network, parameters);
         Ok(Self {
             rules: Rules::new(network, parameters),
-            kept: PinnedFiles::open(data, network)?,
+            pinned: PinnedFiles::open(data, network)?,
             store: Store::open(
                 RedbBackend::open(records, &RedbConfig::default())?,
                 Limits::default(),
@@ -94,7 +94,7 @@ impl Holdings {
         Ok(listing(
             &self.store.reader(),
             &self.rules,
-            &self.kept.keys(),
+            &self.pinned.keys(),
             now,
         )?)
     }
@@ -105,12 +105,12 @@ impl Holdings {
     ///
     /// # Errors
     /// [`HoldingsError`]; some records may have been removed. Repeat the call to remove the others.
-    pub fn forget(&mut self, key: Key, now: UnixTime) -> Result<Option<Forgotten>, HoldingsError> {
-        let found = own_slots(&self.store.reader(), &self.rules, &self.kept.keys(), key, now)?;
+    pub fn unpin(&mut self, key: Key, now: UnixTime) -> Result<Option<Forgotten>, HoldingsError> {
+        let found = own_slots(&self.store.reader(), &self.rules, &self.pinned.keys(), key, now)?;
         let mut forgotten = Forgotten {
             records: 0,
             shared: found.shared,
-            was_listed: self.kept.remove(key)?,
+            was_listed: self.pinned.remove(key)?,
         };
         for slot in found.slots {
             let removed = match self.store.remove(&slot) {

@@ -131,7 +131,7 @@ impl Chunks for Map {
         self.replace(key, content, value.clone());
         self.lacking.lock().unwrap().remove(&key);
         self.calls.lock().unwrap().put_in_order.push(key);
-        if options.keep {
+        if options.pin {
             self.pin_own(key)?;
         }
         Ok(Stored {
@@ -139,7 +139,7 @@ impl Chunks for Map {
             holders: Vec::new(),
             local: true,
             refused: 0,
-            kept: options.keep.then_some(Verdict::Stored),
+            pinned: options.pin.then_some(Verdict::Stored),
             seq: 0,
             expires: UnixTime::from_secs(1000),
             effort: QueryStats {

@@ -23,7 +23,7 @@ async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> S
     stored.unwrap()
 }
 
-async fn keep(map: &Map, key: Key) -> Result<RepairedFile, GetFileError> {
+async fn pin(map: &Map, key: Key) -> Result<RepairedFile, GetFileError> {
     let upkeep = Upkeep::Pin(Repair::default());
     tend::maintain(map, plan(), key, u64::MAX, upkeep, |_| ()).await
 }
@@ -41,23 +41,23 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
             let upkeep = Upkeep::Pin(Repair::default());
-            let kept = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |at| seen.push(at)).await;
-            let kept = kept.unwrap();
+            let pinned = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |at| seen.push(at)).await;
+            let pinned = pinned.unwrap();
             assert_eq!(*map.pinned.lock().unwrap(), all(&map));
             assert_eq!(
-                (kept.chunks, kept.parity, kept.indexes),
+                (pinned.chunks, pinned.parity, pinned.indexes),
                 (stored.chunks, stored.parity, stored.indexes)
             );
             let records = stored.chunks + stored.parity + stored.indexes;
-            let repair = kept.repair;
+            let repair = pinned.repair;
             assert_eq!(
-                (repair.checked, repair.kept, repair.stored, repair.failed),
+                (repair.checked, repair.pinned, repair.stored, repair.failed),
                 (records, records, 0, 0)
             );
             let last: &Progress = seen.last().unwrap();
             assert_eq!(
                 (last.bytes, last.total, last.chunks),
-                (kept.bytes, Some(kept.bytes), kept.chunks)
+                (pinned.bytes, Some(pinned.bytes), pinned.chunks)
             );
         }
     }
@@ -77,8 +77,8 @@ async fn pinning_a_file_restores_its_missing_chunks_and_replicas() {
     };
     map.values.lock().unwrap().remove(&chunks[0]);
     map.lacking.lock().unwrap().extend([chunks[1], stored.key]);
-    let kept = keep(&map, stored.key).await.unwrap();
-    assert_eq!((kept.repair.stored, kept.repair.failed), (3, 0));
+    let pinned = pin(&map, stored.key).await.unwrap();
+    assert_eq!((pinned.repair.stored, pinned.repair.failed), (3, 0));
     assert_eq!(
         (all(&map), map.pinned.lock().unwrap().clone()),
         (whole.clone(), whole)
@@ -101,15 +101,15 @@ async fn repeated_pinning_fetches_only_the_records_that_failed_before() {
         .lock()
         .unwrap()
         .extend(missing.iter().map(|key| (*key, 1)));
-    assert_eq!(keep(&map, stored.key).await.unwrap().repair.failed, 3);
+    assert_eq!(pin(&map, stored.key).await.unwrap().repair.failed, 3);
     map.calls.lock().unwrap().gets = 0;
-    let kept = keep(&map, stored.key).await.unwrap();
-    assert_eq!((kept.repair.kept, kept.repair.failed), (3, 0));
+    let pinned = pin(&map, stored.key).await.unwrap();
+    assert_eq!((pinned.repair.pinned, pinned.repair.failed), (3, 0));
     // Index nodes are always fetched, because they name the other records.
-    assert_eq!(map.calls.lock().unwrap().gets, kept.indexes + 3);
+    assert_eq!(map.calls.lock().unwrap().gets, pinned.indexes + 3);
     map.calls.lock().unwrap().gets = 0;
-    assert_eq!(keep(&map, stored.key).await.unwrap().repair.kept, 0);
-    assert_eq!(map.calls.lock().unwrap().gets, kept.indexes);
+    assert_eq!(pin(&map, stored.key).await.unwrap().repair.pinned, 0);
+    assert_eq!(map.calls.lock().unwrap().gets, pinned.indexes);
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
     assert_eq!(
         (
             repaired.repair.stored,
-            repaired.repair.kept,
+            repaired.repair.pinned,
             repaired.repair.failed
         ),
         (1, 0, 0)
@@ -157,7 +157,7 @@ async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pin
         assert!(matches!(error, GetFileError::TooLarge { .. }), "{error}");
         assert!(map.pinned.lock().unwrap().is_empty());
     }
-    let error = keep(&map, Key::default()).await.unwrap_err();
+    let error = pin(&map, Key::default()).await.unwrap_err();
     assert!(matches!(error, GetFileError::NotFound { .. }), "{error}");
 }
 
@@ -168,7 +168,7 @@ async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
     *map.capacity.lock().unwrap() = Some(20);
     map.calls.lock().unwrap().gets = 0;
     for tries in 1..4 {
-        let error = keep(&map, stored.key).await.unwrap_err();
+        let error = pin(&map, stored.key).await.unwrap_err();
         assert!(
             matches!(error, GetFileError::NoRoom { key } if key == stored.key),
             "{error}"
@@ -181,7 +181,7 @@ async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
         );
     }
     *map.capacity.lock().unwrap() = None;
-    assert_eq!(keep(&map, stored.key).await.unwrap().repair.failed, 0);
+    assert_eq!(pin(&map, stored.key).await.unwrap().repair.failed, 0);
     assert_eq!(*map.pinned.lock().unwrap(), all(&map));
 }
 
@@ -196,9 +196,9 @@ async fn records_that_are_stored_but_not_pinned_count_as_failed() {
         .lock()
         .unwrap()
         .extend(lacking.iter().map(|key| (*key, ATTEMPTS)));
-    let repair = keep(&map, stored.key).await.unwrap().repair;
+    let repair = pin(&map, stored.key).await.unwrap().repair;
     assert_eq!(
-        (repair.checked, repair.kept, repair.failed),
+        (repair.checked, repair.pinned, repair.failed),
         (lacking.len() as u64, 0, lacking.len() as u64)
     );
     assert!(map.pinned.lock().unwrap().is_empty());

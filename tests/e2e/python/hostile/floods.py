@@ -98,7 +98,7 @@ def hold(to: Socket, source: str, request: wire.Request = wire.Ping()) -> Attack
             try:
                 while peer.is_open:
                     peer.send(REQUEST_STREAM, whole=False)
-                    peer.send(REQUEST_STREAM + wire.encode(request, read_only=True))
+                    peer.send(REQUEST_STREAM + wire.encode(request, client_mode=True))
                     await flood.pause(peer, RENEW_SECONDS)
             finally:
                 flood.held -= 1

@@ -174,7 +174,7 @@ class Node:
         issued(peer._quic.host_cid)
         peer.connect((str(to.ip), to.port))
         await asyncio.wait_for(peer.wait_connected(), HANDSHAKE_SECONDS)
-        await peer.request(wire.Ping(), read_only=False)
+        await peer.request(wire.Ping(), client_mode=False)
         return peer
 
     def close(self) -> None:

@@ -79,12 +79,12 @@ async def held(peer: Peer, keys: list[bytes]) -> int:
     return found
 
 
-async def copied(peer: Peer, read_only: bool) -> list[bytes]:
+async def copied(peer: Peer, client_mode: bool) -> list[bytes]:
     """The values that a peer without any key, which answers no request, gets out of a node with COMPARE and FETCH."""
     segments, values = [Segment(0, 0, replicas) for replicas in range(wire.REPLICA_CLASSES)], []
     while segments:
         asked = segments.pop()
-        answer = await peer.request(wire.Compare([(asked, Fingerprint())]), read_only)
+        answer = await peer.request(wire.Compare([(asked, Fingerprint())]), client_mode)
         difference = answer.differences[0] if isinstance(answer, wire.Compared) else None
         if isinstance(difference, wire.InParts):
             length = asked.length + 4
@@ -92,14 +92,14 @@ async def copied(peer: Peer, read_only: bool) -> list[bytes]:
                 if fingerprint.count:
                     segments.append(Segment(asked.bits | part << 64 - length, length, asked.replicas))
         elif isinstance(difference, wire.Listed) and difference.marks:
-            values += await _fetched(peer, asked, difference.marks, read_only)
+            values += await _fetched(peer, asked, difference.marks, client_mode)
     return values
 
 
-async def _fetched(peer: Peer, segment: Segment, marks: list[bytes], read_only: bool) -> list[bytes]:
+async def _fetched(peer: Peer, segment: Segment, marks: list[bytes], client_mode: bool) -> list[bytes]:
     values, left = [], set(marks)
     while left:
-        answer = await peer.request(wire.Fetch(segment, sorted(left)[: wire.MAX_RECORDS]), read_only)
+        answer = await peer.request(wire.Fetch(segment, sorted(left)[: wire.MAX_RECORDS]), client_mode)
         records = [parse(record.bytes) for record in getattr(answer, "records", [])]
         values += [record.value for record in records if isinstance(record, Immutable)]
         if not records:

@@ -147,9 +147,9 @@ class Connection(QuicConnectionProtocol):
     def is_open(self) -> bool:
         return self._ended is None
 
-    async def request(self, request: wire.Request, read_only: bool = True) -> wire.Answer:
+    async def request(self, request: wire.Request, client_mode: bool = True) -> wire.Answer:
         """Sends a request and reads its answer. Raises Busy, NoAnswer, StreamWasReset or wire.Malformed."""
-        return wire.decode_answer(await self.exchange(REQUEST_STREAM + wire.encode(request, read_only)))
+        return wire.decode_answer(await self.exchange(REQUEST_STREAM + wire.encode(request, client_mode)))
 
     async def exchange(self, data: bytes) -> bytes:
         """Sends these bytes on a stream of their own and returns all that comes back."""

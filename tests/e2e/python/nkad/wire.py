@@ -14,7 +14,7 @@ from typing import Callable, ClassVar, TypeVar
 T = TypeVar("T")
 
 VERSION = 1
-READ_ONLY = 0x01
+CLIENT_MODE = 0x01
 MUST_UNDERSTAND = 0xF0
 
 MAX_FRAME = 81920
@@ -365,7 +365,7 @@ class Reason(IntEnum):
     UNSUPPORTED = 0
     BUSY = 1
     MALFORMED = 2
-    READ_ONLY = 3
+    CLIENT_MODE = 3
     STORES_NOTHING = 4
 
 
@@ -707,10 +707,10 @@ ANSWERS = {kind.KIND: kind for kind in (Pong, Nodes, Values, Stored, Compared, F
 # Sections 3 and 4: frames.
 
 
-def encode(message: Request | Answer, read_only: bool = False) -> bytes:
+def encode(message: Request | Answer, client_mode: bool = False) -> bytes:
     """The frame of a message, with the extensions that it has."""
     to = Writer()
-    to.fixed(bytes([VERSION, message.KIND, READ_ONLY if read_only else 0]))
+    to.fixed(bytes([VERSION, message.KIND, CLIENT_MODE if client_mode else 0]))
     message.write(to)
     extensions = getattr(message, "extensions", {})
     to.number(len(extensions))
@@ -725,7 +725,7 @@ def encode(message: Request | Answer, read_only: bool = False) -> bytes:
 def decode_request(frame: bytes) -> tuple[Request, bool]:
     """The request in a frame, and whether its sender is read-only."""
     message, flags = _decode(frame, REQUESTS)
-    return message, bool(flags & READ_ONLY)
+    return message, bool(flags & CLIENT_MODE)
 
 
 def decode_answer(frame: bytes) -> Answer:

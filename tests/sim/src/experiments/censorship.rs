@@ -190,7 +190,7 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
         let honest = world.serving().iter().map(|contact| contact.address.number());
         honest
             .filter_map(|node| world.machine(node))
-            .map(|machine| machine.stats().widened)
+            .map(|machine| machine.stats().sybil_defences)
             .sum()
     };
     let before = alarms(world);
@@ -278,7 +278,7 @@ fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut
         let command = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         (writer, command, ())

@@ -120,7 +120,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
         let command = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         let _ = world.ask(writer, command);

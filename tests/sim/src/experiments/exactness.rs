@@ -167,7 +167,7 @@ impl Look {
             self.missed.push(missed as f64);
             for bucket in 0..ids.len().ilog2() + 1 {
                 let room = table.bucket_capacity(bucket);
-                if population(&ids, prefix(me.id.to_key()), bucket) >= room {
+                if network_size(&ids, prefix(me.id.to_key()), bucket) >= room {
                     self.places += room;
                     self.taken += table.bucket_len(bucket).min(room);
                 }
@@ -297,7 +297,7 @@ fn of_churn(report: &mut Report, churned: &Look, spent: &Spending) {
 }
 
 /// Nodes of the sorted ids that share exactly `bucket` leading bits with `id`.
-fn population(ids: &[u64], id: u64, bucket: u32) -> usize {
+fn network_size(ids: &[u64], id: u64, bucket: u32) -> usize {
     let flipped = id ^ (1 << (63 - bucket));
     let low = flipped >> (63 - bucket) << (63 - bucket);
     let high = low | ((1 << (63 - bucket)) - 1);
@@ -345,7 +345,7 @@ mod tests {
                     .iter()
                     .filter(|&&other| (id ^ other).leading_zeros() == bucket)
                     .count();
-                assert_eq!(population(&ids, id, bucket), counted, "bucket {bucket}");
+                assert_eq!(network_size(&ids, id, bucket), counted, "bucket {bucket}");
             }
         }
     }

@@ -141,7 +141,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
         let command = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         let writer = world.anyone();

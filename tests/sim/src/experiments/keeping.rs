@@ -110,7 +110,7 @@ fn publish(world: &mut World, keeper: usize) -> Slot {
     let command = Command::Store {
         record,
         expected: None,
-        keep: true,
+        pin: true,
         enough: usize::MAX,
     };
     let _ = world.ask(keeper, command);

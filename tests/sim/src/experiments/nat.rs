@@ -60,7 +60,7 @@ const WATCHED: Duration = Duration::from_secs(85 * 60);
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
     let mut config = Config::default();
-    config.read_only = true;
+    config.client_mode = true;
     let config = Arc::new(config);
     let mut world = join(setup, setup.nodes, operated(setup.nodes), None, &config);
     let mut watch = Watch::default();

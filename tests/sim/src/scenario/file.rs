@@ -46,7 +46,7 @@ pub(super) enum SiteName {
     Scattered,
 }
 
-/// The knobs of [`Config`], by their names; `read_only` and `stores` are left out, because a network of such nodes is
+/// The knobs of [`Config`], by their names; `client_mode` and `stores` are left out, because a network of such nodes is
 /// none, or holds nothing.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]

@@ -167,7 +167,7 @@ impl Driver {
         let store = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: self.write_quorum,
         };
         self.ask(world, what, store);

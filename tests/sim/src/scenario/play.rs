@@ -90,7 +90,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
         let store = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         let (outcome, _) = world.ask(node, store);

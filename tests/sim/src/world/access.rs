@@ -182,7 +182,7 @@ mod tests {
         let store = Command::Store {
             record,
             expected: None,
-            keep: false,
+            pin: false,
             enough: usize::MAX,
         };
         let (outcome, effort) = world.ask(node, store);

@@ -118,7 +118,7 @@ impl World {
     /// The current mode of a node: server or client.
     #[must_use]
     pub fn role(&self, number: usize) -> Role {
-        match self.nodes[number].read_only {
+        match self.nodes[number].client_mode {
             true => Role::Client,
             false => Role::Server,
         }
@@ -198,9 +198,9 @@ impl World {
     /// Switches a node to server or client mode.
     fn take_role(&mut self, number: u32, role: Role) {
         let contact = self.nodes[number as usize].contact();
-        let read_only = role == Role::Client;
+        let client_mode = role == Role::Client;
         let node = &mut self.nodes[number as usize];
-        node.read_only = read_only;
+        node.client_mode = client_mode;
         if matches!(node.mind, Mind::Down) {
             return;
         }
@@ -208,7 +208,7 @@ impl World {
             Role::Client => self.serving.remove(contact.id),
             Role::Server => self.serving.insert(contact),
         }
-        self.feed(number, Input::Role { read_only });
+        self.feed(number, Input::Role { client_mode });
     }
 
     /// Arms the one timer of a node for its agent, its relay, its requests and its hole punching.

@@ -17,7 +17,7 @@ pub(super) struct Node {
     pub(super) timer: Instant,
     pub(super) config: Arc<Config>,
     /// Whether it is in client mode.
-    pub(super) read_only: bool,
+    pub(super) client_mode: bool,
     pub(super) mind: Mind,
     shelf: Option<Box<TestStore>>,
     /// The contacts saved when it went down.
@@ -142,7 +142,7 @@ impl World {
             served: 0,
             timer: Instant::MAX,
             config: Arc::clone(config),
-            read_only: config.read_only,
+            client_mode: config.client_mode,
             mind,
             shelf: None,
             remembered: Vec::new(),
@@ -173,8 +173,8 @@ impl World {
             seed,
             now,
         )));
-        node.read_only = node.config.read_only;
-        if !node.read_only {
+        node.client_mode = node.config.client_mode;
+        if !node.client_mode {
             let contact = node.contact();
             self.serving.insert(contact);
         }

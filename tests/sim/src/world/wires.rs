@@ -25,7 +25,7 @@ impl World {
         &mut self,
         call: CallId,
         from: Contact<Place>,
-        read_only: bool,
+        client_mode: bool,
         to: Contact<Place>,
         request: Request,
     ) {
@@ -50,7 +50,7 @@ impl World {
                     Input::Request {
                         from,
                         authenticated: true,
-                        read_only,
+                        client_mode,
                         reply_to,
                         request,
                     },
@@ -95,7 +95,7 @@ impl World {
     /// Sends a request of a node: it arrives, or is lost between two sides of a partition.
     pub(super) fn send(&mut self, number: u32, id: RequestId, to: Contact<Place>, request: Request) {
         let node = &self.nodes[number as usize];
-        let (from, read_only, epoch) = (node.contact(), node.read_only, node.epoch);
+        let (from, client_mode, epoch) = (node.contact(), node.client_mode, node.epoch);
         let peer = to.address.number() as u32;
         self.traffic.request(&request);
         let bytes = self.bytes(|| request_bytes(&request));
@@ -139,7 +139,7 @@ impl World {
         let arrival = Arrival::Request {
             call,
             from,
-            read_only,
+            client_mode,
             to,
             request,
         };

@@ -207,7 +207,7 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let script: Script = Arc::new(|request, from, _| match request {
         ReachRequest::Hello => Some(ReachAnswer::Hello {
             observed: from,
-            serves: true,
+            is_server: true,
             relays: true,
             also: None,
         }),

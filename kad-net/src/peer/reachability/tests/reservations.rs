@@ -59,7 +59,7 @@ fn relay_that_says(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'sta
         Some(match request {
             ReachRequest::Hello => ReachAnswer::Hello {
                 observed: from,
-                serves: true,
+                is_server: true,
                 relays: true,
                 also: None,
             },

@@ -23,7 +23,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
         let network_report = one.reach().network_report().borrow().clone();
         assert_eq!(network_report.role, Role::Server);
         assert!(network_report.relays.is_empty());
-        assert!(network_report.peer_record().serves);
+        assert!(network_report.peer_record().is_server);
     }
     for silent in &all[1..] {
         assert_eq!(silent.quic_stats().reach_requests, 0);
@@ -91,7 +91,7 @@ async fn strangers_that_call_make_a_node_serve() {
         hello,
         Ok(ReachAnswer::Hello {
             observed,
-            serves: true,
+            is_server: true,
             relays: true,
             also: None
         })
@@ -123,7 +123,7 @@ async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
     dial(&last, &subject).await;
     let hello = question(&last, &subject.local(), &ReachRequest::Hello).await;
     assert!(
-        matches!(hello, Ok(ReachAnswer::Hello { serves: false, .. })),
+        matches!(hello, Ok(ReachAnswer::Hello { is_server: false, .. })),
         "{hello:?}"
     );
     assert_eq!(subject.reach().network_report().borrow().reachable, []);
@@ -170,7 +170,7 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
         (Role::Client, 0)
     );
     let peer_record = network_report.peer_record();
-    assert_eq!((peer_record.serves, peer_record.relays.len()), (false, 3));
+    assert_eq!((peer_record.is_server, peer_record.relays.len()), (false, 3));
     for relay in &peer_record.relays {
         let contact = helpers
             .iter()

@@ -107,8 +107,8 @@ async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others(
     let newcomer = newcomer(90, &transport, &transports[0], PATIENCE).await;
     newcomer.joined().await.unwrap();
     let mut role = newcomer.role();
-    let serves = tokio::time::timeout(PATIENCE, role.wait_for(|role| *role == Role::Server)).await;
-    assert!(serves.is_ok(), "still a client: {:?}", transport.reach());
+    let is_server = tokio::time::timeout(PATIENCE, role.wait_for(|role| *role == Role::Server)).await;
+    assert!(is_server.is_ok(), "still a client: {:?}", transport.reach());
     drop(nodes);
 }
 

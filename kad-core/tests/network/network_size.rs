@@ -13,9 +13,9 @@ fn config_of(k: u16) -> Config {
     })
 }
 
-fn population(world: &Simulation, node: u32) -> NetworkSize {
+fn network_size(world: &Simulation, node: u32) -> NetworkSize {
     let stats = world.nodes[node as usize].machine.machine().stats();
-    stats.population.expect("it has joined")
+    stats.network_size.expect("it has joined")
 }
 
 #[test]
@@ -25,10 +25,11 @@ fn every_node_knows_how_many_there_are_soon_after_it_joined() {
         // While the others were joining there were fewer.
         for (minutes, samples, off) in [(30, 4, nodes / 5), (150, 10, nodes / 12)] {
             world.run_for(Duration::from_secs(60 * minutes));
-            let mut all: Vec<NetworkSize> = (0..nodes as u32).map(|node| population(&world, node)).collect();
+            let mut all: Vec<NetworkSize> =
+                (0..nodes as u32).map(|node| network_size(&world, node)).collect();
             let held = all.iter().filter(|p| (p.low..=p.high).contains(&(nodes as u64)));
             let held = held.count();
-            all.sort_by_key(|population| population.nodes);
+            all.sort_by_key(|network_size| network_size.nodes);
             let [least, middle, most] =
                 [nodes / 20, nodes / 2, nodes - nodes / 20 - 1].map(|rank| all[rank].nodes);
             eprintln!(
@@ -39,7 +40,7 @@ fn every_node_knows_how_many_there_are_soon_after_it_joined() {
                 middle.abs_diff(nodes as u64) <= off as u64,
                 "half of the estimates are below {middle}"
             );
-            let fewest = all.iter().map(|population| population.samples).min();
+            let fewest = all.iter().map(|network_size| network_size.samples).min();
             assert!(fewest >= Some(samples), "{fewest:?} samples");
         }
     }
@@ -52,7 +53,7 @@ fn a_small_network_is_counted_exactly() {
         world.run_for(Duration::from_secs(600));
         for node in 0..nodes as u32 {
             assert_eq!(
-                population(&world, node).nodes,
+                network_size(&world, node).nodes,
                 nodes as u64,
                 "node {node} of {nodes}"
             );
@@ -68,7 +69,7 @@ fn a_network_that_shrinks_to_a_half_is_noticed() {
     world.run_for(Duration::from_secs(24 * 3600));
     let mut all: Vec<u64> = world
         .living()
-        .map(|node| population(&world, node).nodes)
+        .map(|node| network_size(&world, node).nodes)
         .collect();
     all.sort_unstable();
     assert!(
@@ -82,7 +83,7 @@ fn a_network_that_shrinks_to_a_half_is_noticed() {
 fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
     let mut world = Simulation::joined(530, 100, &config_of(8));
     world.run_for(Duration::from_secs(3600));
-    let before = population(&world, 7).samples;
+    let before = network_size(&world, 7).samples;
     for _ in 0..6 * 12 {
         for _ in 0..4 {
             let target = world.dice.key();
@@ -90,7 +91,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
         }
         world.run_for(Duration::from_secs(300));
     }
-    let after = population(&world, 7).samples;
+    let after = network_size(&world, 7).samples;
     assert!(after >= before + 4, "{before} samples, six hours later {after}");
 }
 
@@ -103,11 +104,11 @@ fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let stats = |world: &Simulation| world.nodes[newcomer as usize].machine.machine().stats();
     let nearest: Vec<u32> = world.nearest(id.to_key()).into_iter().skip(1).take(8).collect();
     for node in nearest {
-        assert_eq!(stats(&world).population, None);
+        assert_eq!(stats(&world).network_size, None);
         let contact = world.contact(node);
         let _ = world.ask(newcomer, Command::Ping { contact });
     }
-    let guess = stats(&world).population.expect("it knows k contacts");
+    let guess = stats(&world).network_size.expect("it knows k contacts");
     assert_eq!(guess.samples, 0);
     assert!(guess.low <= 201 && guess.high >= 201, "{guess:?}");
 }
