@@ -91,7 +91,7 @@ pub enum NodeError {
     #[error("this node's own store did not take it: its disk failed, or it has too much to do; try again")]
     NotPinned,
     /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
-    #[error("what this node keeps must live for at least {} s to be renewed in time; give a longer ttl", .least.as_secs())]
+    #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .least.as_secs())]
     TooShort {
         /// The shortest lifetime that can be renewed.
         least: std::time::Duration,
@@ -103,14 +103,14 @@ pub enum NodeError {
     )]
     NoRoom,
     /// Another writer was faster: holders have another version than the expected one.
-    #[error("the record was changed by somebody else: version {current} is there")]
+    #[error("another writer has changed the record to version {current}")]
     Conflict {
         /// The newest version that a holder reported.
         current: u64,
     },
     /// More nodes refused the version than stored it, because the record changes too fast.
     #[error(
-        "{refused} nodes refused it and {acknowledged} took it, because the record is written anew too fast; wait some \
+        "{refused} nodes refused it and {acknowledged} took it, because the record is rewritten too often; wait some \
          seconds and write it again"
     )]
     RateLimited {

@@ -106,6 +106,7 @@ pub use kad_core::{
     QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats, UnixTime,
 };
 pub use kad_net::peer_record::PeerRecord;
+pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
     BindError, Connection, ConnectionError, ListenError, Listener, NetworkSecret, PathKind, PathReport,
     Protocol, QuicAddress, QuicLimits, Stream,

@@ -76,6 +76,11 @@ impl FromStr for Peer {
         if let Some((scheme, _)) = text.split_once("://") {
             return Err(wrong(&format!("leave out '{scheme}://'")));
         }
+        if text.parse::<NodeId>().is_ok() {
+            return Err(wrong(
+                "this is an id without an address, which 'kad-node find-node' looks up",
+            ));
+        }
         let (id, address) = match text.split_once('@') {
             None => (None, text),
             Some((id, address)) => (

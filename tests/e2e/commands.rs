@@ -441,7 +441,7 @@ fn a_daemon_with_a_full_table_crawls_its_network() {
     for arguments in [["--table", "full"], ["--config", path(&config)]] {
         let door = ["--bootstrap", daemons[0].address.as_str()];
         let mut full = Daemon::start(&[arguments, door].concat());
-        full.logs("walked over the network");
+        full.logs("crawled the network");
     }
     let sentence = run(&["run", "--table", "everybody"]);
     assert_eq!(sentence.status.code(), Some(2), "{sentence:?}");

@@ -47,7 +47,13 @@ fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
     let (allowed, forbidden) = (backwards().to_string(), backwards().to_string());
     let first = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", first.address);
-    let daemon = Daemon::start(&[&at, "--from=anyone", "--allow-forward", &allowed]);
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(
+        &config,
+        format!("from = ['anyone']\nallow_forward = ['{allowed}']"),
+    )
+    .unwrap();
+    let daemon = Daemon::start(&[&at, "--config", config.path().to_str().unwrap()]);
     let child = kad_node()
         .args(["forward", &daemon.id, "--json", "--bootstrap", &first.address])
         .args([format!("0:{allowed}"), format!("127.0.0.1:0:127.0.0.1:{allowed}")])

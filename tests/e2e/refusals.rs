@@ -66,6 +66,21 @@ fn invalid_arguments() {
     refused(&["get-mutable", "no", "--salt", "a"], &["64 hexadecimal digits"]);
     refused(&["get", KEY, "--bootstrap", "host"], &["port is missing"]);
     refused(&["ping", "::1:9"], &["brackets"]);
+    refused(&["ping", KEY], &["without an address", "find-node"]);
+    refused(
+        &["ping", "nowhere.invalid:1"],
+        &["cannot be resolved", "IP address"],
+    );
+    refused(&["connect", KEY, "22"], &["not a port", "--to 22"]);
+    refused(&["get", KEY, "--max-bytes", "1G"], &["without a unit"]);
+    refused(
+        &["get", KEY, "--bootstrap", "mainline:key"],
+        &["64 hexadecimal digits"],
+    );
+    refused(
+        &["run", "--mainline-entry", "192.0.2.7:6881"],
+        &["add --mainline"],
+    );
     refused(&["put", "-", "--ttl", "soon"], &["24h"]);
     refused(&["put", "-", "--ttl", "0s"], &["1s"]);
     refused(&["put", "-", "--quorum", "0"], &["1..=32"]);

@@ -45,3 +45,34 @@ impl fmt::Debug for KrpcSocket {
         f.debug_struct("KrpcSocket").finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kad_core::{Keypair, NetworkId, Parameters};
+
+    use crate::quic::{QuicConfig, QuicTransport};
+    use crate::{Transport as _, WireAddress as _};
+
+    #[tokio::test]
+    async fn datagrams_of_the_mainline_dht_share_the_port_with_quic() {
+        let [one, other] = [1, 2].map(|secret| {
+            let network = NetworkId::new("test", &Parameters::default());
+            let listen = vec!["127.0.0.1:0".parse().unwrap()];
+            QuicTransport::bind(QuicConfig::new(
+                Keypair::from_secret(&[secret; 32]),
+                network,
+                listen,
+            ))
+            .unwrap()
+        });
+        let (sender, mut receiver) = (one.krpc_socket().unwrap(), other.krpc_socket().unwrap());
+        assert!(one.krpc_socket().is_none());
+        let (from, to) = (one.local().address.sockets()[0], other.local().address);
+        for datagram in [&b"d1:y1:re"[..], b"d2:ip0:e"] {
+            sender.send(to.sockets()[0], b"d is also the first byte of QUIC packets");
+            sender.send(to.sockets()[0], datagram);
+            assert_eq!(receiver.receive().await, (from, datagram.to_vec()));
+        }
+        assert_eq!(one.identify(&to).await.unwrap().id, other.local().id);
+    }
+}

@@ -295,6 +295,12 @@ pub(crate) fn own_key(file: Option<&Path>) -> Result<Keypair, Failure> {
 }
 
 pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
+    if path.join("key").is_file() {
+        let path = path.display();
+        return Err(Failure::usage(format!(
+            "{path} is a data directory; its key file is {path}/key"
+        )));
+    }
     read_secret(path).map_err(|error| {
         Failure::usage(format!(
             "{error}; make a key file with 'kad-node key new --out FILE'"

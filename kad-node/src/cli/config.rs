@@ -214,7 +214,8 @@ impl ConfigFile {
                 path.display()
             ))
         };
-        let size = fs::metadata(path).map_err(|e| unreadable(e.to_string()))?.len();
+        let missing = |error| unreadable(format!("{error}; give the path of a TOML file with --config"));
+        let size = fs::metadata(path).map_err(missing)?.len();
         if size > MAX_BYTES {
             return Err(unreadable(format!("it has {size} bytes, more than {MAX_BYTES}")));
         }

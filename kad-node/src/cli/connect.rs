@@ -18,7 +18,7 @@ use super::arguments::PeerArgs;
 use super::client::{named_instead, with_calling_node, with_reachable_node};
 use super::forward::{request, serve::ForwardArgs, spec::Target};
 use super::invitation::{self, Given};
-use super::parse::parse_listen;
+use super::parse::{parse_listen, parse_protocol};
 use super::paths::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
@@ -60,7 +60,7 @@ pub(crate) struct ConnectArgs {
     #[arg(value_name = "INVITATION|ID", value_parser = invitation::parse)]
     peer: Given,
     /// Protocol that the peer listens for, at most 64 bytes; for other applications than 'kad-node listen'
-    #[arg(default_value = PIPE)]
+    #[arg(default_value = PIPE, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Connect to a TCP port of the peer's machine or network, if the peer allows that
     #[arg(long, value_name = "[HOST:]PORT", conflicts_with = "protocol")]
@@ -186,16 +186,16 @@ fn with_peer(mut fields: Map<String, Value>, peer: NodeId) -> Answer {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  kad-node listen --bootstrap 192.0.2.7:4000\n  \
-                  kad-node listen --key me.key --from ID > photos.tar\n  \
-                  kad-node listen --key me.key --keep --allow-forward 22 --from ID\n\n\
+                  kad-node listen --identity me.key --from ID > photos.tar\n  \
+                  kad-node listen --identity me.key --keep --allow-forward 22 --from ID\n\n\
                   The command prints an invitation on standard error. It admits one peer until the command ends; run \
                   'kad-node connect INVITATION' or 'kad-node forward INVITATION' there. With --from, only these ids are \
-                  admitted; give --key too, so that the id of this node stays the same. The command ends when both inputs have \
+                  admitted; give --identity too, so that the id of this node stays the same. The command ends when both inputs have \
                   ended; a terminal ends with the input of the peer. Exit status 0 means that both outputs have taken all data. \
                   With --json, standard error has an object with id, protocol and invitation, and one for each peer.")]
 pub(crate) struct ListenArgs {
     /// Protocol to listen for, at most 64 bytes
-    #[arg(default_value = PIPE)]
+    #[arg(default_value = PIPE, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Accept the next peer after one disconnects
     #[arg(long)]

@@ -124,7 +124,12 @@ pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer,
 /// [`ask`], where the node has to run.
 pub(crate) async fn ask_running(data: &Path, request: &Request) -> Result<Answer, Failure> {
     ask(data, request).await.unwrap_or_else(|| {
-        let data = data.display();
+        let (is_file, data) = (data.is_file(), data.display());
+        if is_file {
+            return Err(Failure::usage(format!(
+                "{data} is a file; give the data directory of a node with --data"
+            )));
+        }
         Err(Failure::negative(format!(
             "no node runs with {data}; start it with 'kad-node run --data {data}'"
         )))

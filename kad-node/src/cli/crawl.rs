@@ -7,6 +7,7 @@ use kad_node::{CrawlOptions, Node};
 
 use super::arguments::ClientArgs;
 use super::client::with_node;
+use super::parse::parse_count;
 use super::progress::Progress;
 use super::reply::{Answer, Failure};
 use super::signals::Stop;
@@ -31,11 +32,6 @@ pub(crate) struct Args {
 fn parse_parallel(text: &str) -> Result<usize, String> {
     let number = parse_count(text).ok().filter(|number| *number <= MAX_PARALLEL);
     number.ok_or_else(|| format!("it must be a number from 1 to {MAX_PARALLEL}"))
-}
-
-fn parse_count(text: &str) -> Result<usize, String> {
-    let number = text.parse().ok().filter(|number| *number > 0);
-    number.ok_or_else(|| "it must be a number from 1".to_owned())
 }
 
 pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {

@@ -75,10 +75,11 @@ pub(crate) async fn forward(args: ForwardingArgs) -> Result<Answer, Failure> {
     let mut listening = Vec::new();
     for spec in forwards {
         let failed = |error: io::Error| {
-            Failure::usage(format!(
-                "{} cannot be used: {error}; give another local port (0 is any free port)",
-                spec.local
-            ))
+            let remedy = match error.kind() {
+                io::ErrorKind::AddrNotAvailable => "give an address of this machine, or leave it out",
+                _ => "give another local port (0 is any free port)",
+            };
+            Failure::usage(format!("{} cannot be used: {error}; {remedy}", spec.local))
         };
         let listener = TcpListener::bind(spec.local).await.map_err(failed)?;
         let local = listener.local_addr().map_err(failed)?;

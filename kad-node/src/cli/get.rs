@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use super::arguments::ClientArgs;
 use super::client::{named_instead, with_node};
 use super::lists::ItemReporter;
+use super::parse::parse_bytes;
 use super::progress::Progress;
 use super::reply::{Answer, Failure, NEGATIVE, with_expiry};
 use super::streams::{Sink, Source};
@@ -38,7 +39,7 @@ pub(crate) struct GetArgs {
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
     /// Largest file to fetch, in bytes [default: the free space on the disk]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_bytes)]
     max_bytes: Option<u64>,
     #[command(flatten)]
     client: ClientArgs,

@@ -141,9 +141,14 @@ pub(crate) struct PingArgs {
 
 pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
     let peer = args.peer;
+    peer.resolve()
+        .await
+        .map_err(|why| Failure::usage(format!("{why}; check the name, or give an IP address")))?;
     with_lone_node(&args.network, async |node| {
         // The handshake comes first, so that the ping takes one round trip.
-        let contact = node.identify(&peer).await?;
+        let identified = node.identify(&peer).await.map_err(Failure::from);
+        let advice = "check the address, that the node runs there, and that --network and its secret are the same";
+        let contact = identified.map_err(|failure| failure.and(advice))?;
         let pong = node.ping(contact.clone()).await?;
         let (stores, why) = match node.refuses_records(contact.clone()).await? {
             None => (Some(true), "yes"),

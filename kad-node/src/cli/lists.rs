@@ -87,7 +87,9 @@ pub(crate) async fn read<T>(
         }
     }
     match lines.is_empty() {
-        true => Err(Failure::usage(format!("{name} is empty"))),
+        true => Err(Failure::usage(format!(
+            "{name} is empty; give a list with one item on each line"
+        ))),
         false => Ok(lines),
     }
 }

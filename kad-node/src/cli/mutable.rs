@@ -50,8 +50,8 @@ fn parse_salt(text: &str) -> Result<String, String> {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  kad-node put-mutable --key owner.key --salt profile --bootstrap 192.0.2.7:4000 profile.json\n  \
-                  echo hello | kad-node put-mutable --key owner.key --salt status --expected 3 --bootstrap 192.0.2.7:4000 -"
+    after_help = "Examples:\n  kad-node put-mutable --sign-with owner.key --salt profile --bootstrap 192.0.2.7:4000 profile.json\n  \
+                  echo hello | kad-node put-mutable --sign-with owner.key --salt status --expected 3 --bootstrap 192.0.2.7:4000 -"
 )]
 pub(crate) struct PutArgs {
     /// File with the new value; - is standard input
@@ -75,7 +75,10 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
     options.seq = args.seq;
     options.expected = own.expected;
     with_node(&own.client, async |node| {
-        let value = source.read_all(node.rules().max_value).await?;
+        let value = source.read_all(node.rules().max_value).await;
+        let value = value.map_err(|failure| {
+            failure.and("store larger data with 'kad-node put', and its key in this record")
+        })?;
         let stored = node.put_mutable(&owner, own.salt.as_bytes(), &value, options);
         Ok(answer(&owner, &own.salt, &stored.await?))
     })
@@ -84,7 +87,7 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  kad-node delete-mutable --key owner.key --salt profile --bootstrap 192.0.2.7:4000"
+    after_help = "Example:\n  kad-node delete-mutable --sign-with owner.key --salt profile --bootstrap 192.0.2.7:4000"
 )]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kad_core::{Key, NodeId, PublicKey, UnixTime};
+use kad_node::Protocol;
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
     text.parse().map_err(|_| {
@@ -18,6 +19,28 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     match duration < Duration::from_secs(1) {
         true => Err("the shortest duration is 1s".to_owned()),
         false => Ok(duration),
+    }
+}
+
+pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
+    text.parse()
+        .map_err(|_| "give a number of bytes without a unit, such as 1000000000 for 1 GB".to_owned())
+}
+
+/// A number of at least 1.
+pub(crate) fn parse_count(text: &str) -> Result<usize, String> {
+    let number = text.parse().ok().filter(|number| *number > 0);
+    number.ok_or_else(|| "it must be a number from 1".to_owned())
+}
+
+/// The name of an application protocol. Users who give a number here mean a port.
+pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
+    match text.parse::<u16>() {
+        Ok(port) => Err(format!(
+            "this is the name of a protocol, not a port; 'connect' takes --to {port}, 'listen' takes --allow-forward {port} \
+             or --listen 0.0.0.0:{port}"
+        )),
+        Err(_) => text.parse().map_err(|error| format!("{error}")),
     }
 }
 

@@ -17,9 +17,9 @@ use super::untrusted::Untrusted;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  kad-node provide KEY --key mine.key --payload https://example.org/it --bootstrap 192.0.2.7:4000\n  \
-                  kad-node provide KEY --key mine.key --withdraw --bootstrap 192.0.2.7:4000\n  \
-                  kad-node provide --list keys --key mine.key --stay --bootstrap 192.0.2.7:4000\n\n\
+    after_help = "Examples:\n  kad-node provide KEY --sign-with mine.key --payload https://example.org/it --bootstrap 192.0.2.7:4000\n  \
+                  kad-node provide KEY --sign-with mine.key --withdraw --bootstrap 192.0.2.7:4000\n  \
+                  kad-node provide --list keys --sign-with mine.key --stay --bootstrap 192.0.2.7:4000\n\n\
                   For several keys, the output has one line for each. With --stay, SIGINT or SIGTERM withdraws the \
                   announcements, and a second signal ends the command at once."
 )]
@@ -162,7 +162,8 @@ pub(crate) async fn providers(args: ProvidersArgs) -> Result<Answer, Failure> {
     with_node(client, async |node| {
         let found = node.providers(key, usize::from(args.count)).await?;
         if found.is_empty() {
-            return Err(Failure::negative(format!("no provider of {key} was found")));
+            let failure = Failure::negative(format!("no provider of {key} was found"));
+            return Err(failure.and("a node becomes one with 'kad-node provide KEY'"));
         }
         let mut table = table(&["node id", "public key", "address", "expires", "payload"]);
         let mut all = Vec::new();

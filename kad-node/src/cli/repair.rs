@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use clap::Args;
 use kad_core::Key;
-use kad_node::PutOptions;
 use kad_node::files::{self, DEFAULT_COPIES, FetchOptions, Repair, Repaired};
+use kad_node::{NodeError, PutOptions, RecordError};
 use serde_json::json;
 
 use super::arguments::ClientArgs;
-use super::client::with_node;
-use super::parse::{parse_duration, parse_key};
+use super::client::{named_instead, with_node};
+use super::parse::{parse_bytes, parse_duration, parse_key};
 use super::progress::Progress;
-use super::reply::{Answer, Failure};
+use super::reply::{Answer, Failure, NEGATIVE};
 use super::transfer::unfetched;
 
 /// 100 GB take some hours at 10 MB/s.
@@ -33,7 +33,7 @@ pub(crate) struct RepairArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "24h")]
     ttl: Duration,
     /// Largest file to repair, in bytes: a malicious file of a few records can describe endless data
-    #[arg(long, value_name = "N", default_value_t = MAX_BYTES)]
+    #[arg(long, value_name = "N", default_value_t = MAX_BYTES, value_parser = parse_bytes)]
     max_bytes: u64,
     #[command(flatten)]
     client: ClientArgs,
@@ -45,14 +45,19 @@ pub(crate) async fn repair(args: RepairArgs) -> Result<Answer, Failure> {
     let repair = Repair::default().copies(usize::from(args.copies)).put(put);
     let options = FetchOptions::default().repair(repair).max_bytes(args.max_bytes);
     with_node(client, async |node| {
+        if args.ttl > node.rules().max_lifetime {
+            return Err(NodeError::Record(RecordError::BadLifetime).into());
+        }
         let progress = Progress::bytes("checking", None);
         let report = |done: files::Progress| progress.reach(done.bytes, done.total);
-        let tended = node
-            .files()
-            .repair(key, options, report)
-            .await
-            .map_err(unfetched)?;
+        let tended = node.files().repair(key, options, report).await;
         drop(progress);
+        let tended = match tended.map_err(unfetched) {
+            Err(failure) if failure.code == NEGATIVE => {
+                return Err(failure.and_if_any(named_instead(node, key.to_bytes()).await));
+            }
+            tended => tended?,
+        };
         let Repaired {
             checked,
             stored,

@@ -76,12 +76,7 @@ impl Source {
     /// Reads everything, and fails if that is more than `limit` bytes.
     pub(crate) async fn read_all(&mut self, limit: usize) -> Result<Vec<u8>, Failure> {
         let read = self.read_small(limit).await?;
-        read.ok_or_else(|| {
-            Failure::usage(format!(
-                "{} has more than {limit} bytes, the limit here",
-                self.name
-            ))
-        })
+        read.ok_or_else(|| Failure::usage(format!("{} has more than the limit of {limit} bytes", self.name)))
     }
 
     pub(crate) fn failed(&self, error: &io::Error) -> Failure {

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use kad_net::quic::QuicAddress;
-use kad_node::Node;
 use kad_node::files::{
     FetchOptions, FetchedFile, FileOptions, GetFileError, PutFileError, Reference, StoredFile,
 };
+use kad_node::{Node, NodeError, RecordError};
 
 use super::progress::Progress;
 use super::reply::Failure;
@@ -28,6 +28,11 @@ pub(crate) async fn put(
     }
     stored.map_err(|error| match error {
         PutFileError::Read(error) => source.failed(&error),
+        // The fault is in the options, not in this chunk.
+        PutFileError::Chunk {
+            source: source @ NodeError::Record(RecordError::BadLifetime),
+            ..
+        } => source.into(),
         PutFileError::Chunk { ref source, .. }
         | PutFileError::Parity { ref source, .. }
         | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).about(&error.to_string()),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::arguments::ClientArgs;
 use super::client::with_node;
 use super::mutable::RecordArgs;
-use super::parse::{date, hex, parse_duration, until};
+use super::parse::{date, hex, parse_count, parse_duration, until};
 use super::reply::{self, Answer, Failure};
 use super::untrusted::Untrusted;
 
@@ -29,8 +29,8 @@ pub(crate) struct WatchArgs {
     #[arg(long, value_name = "N", default_value_t = 0)]
     after: u64,
     /// Stop after this many changes [default: run until interrupted]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    count: Option<u64>,
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    count: Option<usize>,
     /// Longest interval between two reads, while the record does not change
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     every: Duration,
@@ -46,6 +46,9 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
         .every(options.soonest.min(args.every), args.every);
     let client = &args.client;
     with_node(client, async |node| {
+        reply::notice(
+            "waiting for versions of the record; the owner is named by its public key, not by its node id",
+        );
         let mut watch = node.watch(key, options);
         let (mut changes, mut is_failing) = (0, false);
         while args.count.is_none_or(|count| changes < count) {

@@ -211,7 +211,7 @@ impl<A: WireAddress> TableCrawler<A> {
                 requests = found.requests,
                 left_out = found.left_out,
                 took = ?found.took,
-                "walked over the network"
+                "crawled the network"
             );
             requests = found.requests;
             sleep_until(started + self.full.crawl_interval).await;

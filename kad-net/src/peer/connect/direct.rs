@@ -183,7 +183,7 @@ fn of_peer_record(
         };
         let (kind, why) = match candidate.kind {
             CandidateKind::Lan => (PathKind::Lan, "dialled in the network that both are in"),
-            CandidateKind::Verified => (direct, "dialled at an address that strangers reach"),
+            CandidateKind::Verified => (direct, "dialled at a verified address"),
             CandidateKind::Mapped => (
                 PathKind::Mapped,
                 "dialled at a port that the peer's router forwards",

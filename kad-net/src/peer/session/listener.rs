@@ -54,7 +54,7 @@ pub enum ListenError {
     #[error("the transport is closed")]
     Closed,
     /// The protocol has a listener already.
-    #[error("somebody listens for {protocol} already: choose another protocol")]
+    #[error("there is a listener for {protocol} already; choose another protocol")]
     Taken {
         /// The protocol.
         protocol: Protocol,

@@ -97,7 +97,9 @@ impl Control {
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;
                 let added = pins()?.add(keys)?;
-                let text = format!("newly pinned: {added}, by the running node");
+                let text = format!(
+                    "newly pinned: {added}; the running node looks for the files now, and 'kad-node pin ls' shows whether it has them"
+                );
                 Ok(Answer::new(json!({ "running": true, "added": added }), text))
             }
             Request::Unpin(text) => {
