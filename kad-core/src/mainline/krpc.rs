@@ -12,7 +12,7 @@ use crate::PublicKey;
 use crate::crypto::SIGNATURE_BYTES;
 
 /// Larger datagrams are ignored. BEP 32 asks for 1,024 bytes at most, but a signed item with nodes has some 1,500.
-const MAX_DATAGRAM: usize = 2048;
+const MAX_RESPONSE_BYTES: usize = 2048;
 
 /// Nesting of lists and dictionaries, of which a response needs three levels, and its item the rest.
 const MAX_DEPTH: usize = 32;
@@ -156,7 +156,7 @@ pub(super) struct Response {
 impl Response {
     /// Reads a datagram; `None` if it is a query or malformed. Unknown keys and invalid optional values are ignored.
     pub(super) fn decode(datagram: &[u8], from: SocketAddr) -> Option<Self> {
-        if datagram.len() > MAX_DATAGRAM {
+        if datagram.len() > MAX_RESPONSE_BYTES {
             return None;
         }
         let mut decoder = Decoder::new(datagram).with_max_depth(MAX_DEPTH);
