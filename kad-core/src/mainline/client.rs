@@ -38,7 +38,10 @@ const RETRANSMIT_AFTER: Duration = Duration::from_millis(1500);
 /// Contacts with which a bootstrap is complete, so that a lookup does not depend on a single node.
 const ENOUGH_CONTACTS: usize = 4;
 
-/// Interval of bucket refreshes and of PINGs to idle contacts. No other node depends on the table of a client.
+/// Nodes named by one responder that a bootstrap tries, so that no single node chooses the contacts.
+const NAMED_PER_RESPONDER: usize = 2;
+
+/// Interval of PINGs to idle contacts. No other node depends on the table of a client.
 const REFRESH: Duration = Duration::from_secs(24 * 3600);
 
 /// Names an operation in [`Output::Finished`].
@@ -73,7 +76,7 @@ pub struct Answer {
     pub address: SocketAddr,
     /// The address at which it sees this client.
     pub observed: Option<SocketAddr>,
-    /// The peers that it has for the info hash, without those that are out of scope.
+    /// The peers that it has for the info hash, each once, without those that are out of scope.
     pub peers: Vec<SocketAddr>,
     /// The item that it has for the target.
     pub item: Option<Item>,
@@ -355,7 +358,8 @@ impl Client {
                         let query = operation.lookup.clone();
                         (query.filter(|_| operation.sent <= MAX_LOOKUP_QUERIES), Some(*id))
                     }
-                    None => (Some(Query::FindNode(target)), None),
+                    // Bucket refreshes would ask a thousand nodes after each start.
+                    None => (None, None),
                 }
             }
             _ => (None, None),
@@ -385,18 +389,14 @@ impl Client {
                 break id;
             }
         };
-        let sent = now.monotonic;
-        self.transmit(
-            now,
-            id,
-            Transaction {
-                to,
-                query,
-                sent,
-                operation,
-                timer,
-            },
-        )
+        let transaction = Transaction {
+            to,
+            query,
+            sent: now.monotonic,
+            operation,
+            timer,
+        };
+        self.transmit(now, id, transaction)
     }
 
     fn transmit(&mut self, now: Now, id: TransactionId, transaction: Transaction) -> bool {
@@ -413,22 +413,43 @@ impl Client {
 
     fn on_response(&mut self, now: Now, transaction: &Transaction, mut response: Response) {
         let from = transaction.to;
-        let is_usable =
-            |address: &SocketAddr| self.scope.admits(*address) && address.is_ipv4() == from.is_ipv4();
+        // A public node must not direct this one into its private network.
+        let scope = if Scope::Global.admits(from) {
+            Scope::Global
+        } else {
+            self.scope
+        };
+        let is_usable = |address: &SocketAddr| scope.admits(*address) && address.is_ipv4() == from.is_ipv4();
         response.peers.retain(is_usable);
+        response.peers.sort_unstable();
+        response.peers.dedup();
+        // Otherwise a host could name itself under ever nearer ids, with made-up nodes each time.
+        let operation = transaction.operation.and_then(|id| self.operations.get(&id));
+        let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
-        for &(id, address) in response.nodes.iter().filter(|(_, address)| is_usable(address)) {
+        for &(id, address) in response
+            .nodes
+            .iter()
+            .filter(|(_, address)| !has_answered && is_usable(address))
+        {
             if !closer.iter().any(|other| is_same_host(other.address, address)) {
                 closer.push(Contact::new(id.to_key().to_node_id(), address));
             }
         }
+        let mut pings = Vec::new();
         if let Timer::Core(request, expected) = transaction.timer {
-            let input = transaction.input(now, request, expected, response.id, closer.clone());
+            let input = transaction.input(now, request, expected, response.id, closer);
             let is_valid = matches!(input, Input::Response { .. });
             self.core.handle(now, input, &mut self.outbox);
             if !is_valid {
                 return;
             }
+        } else if let (Query::FindNode(_), Some(id)) = (&transaction.query, response.id) {
+            // Only the state machine adds contacts, once they have answered it.
+            closer.truncate(NAMED_PER_RESPONDER);
+            closer.push(Contact::new(id.to_key().to_node_id(), from));
+            let ping = |contact| self.core.query(now, Command::Ping { contact }, &mut self.outbox);
+            pings.extend(closer.into_iter().map(ping));
         }
         let Some(id) = response.id else { return };
         let answer = Answer {
@@ -439,22 +460,11 @@ impl Client {
             peers: response.peers,
             token: response.token,
         };
-        for (operation_id, operation) in &mut self.operations {
+        for (id, operation) in &mut self.operations {
             // Concurrent lookups of one target share their answers.
-            if transaction.operation != Some(*operation_id)
-                && operation.lookup.as_ref() != Some(&transaction.query)
-            {
-                continue;
-            }
-            operation.add(answer.clone(), transaction.query.target());
-            if operation.is_bootstrap {
-                // Only the state machine adds contacts, once they have answered it.
-                let room = usize::from(LOOKUP_RESULTS).saturating_sub(operation.queries.len());
-                let responder = Contact::new(id.to_key().to_node_id(), from);
-                for contact in [responder].into_iter().chain(closer.iter().copied()).take(room) {
-                    let ping = self.core.query(now, Command::Ping { contact }, &mut self.outbox);
-                    operation.queries.push(ping);
-                }
+            if transaction.operation == Some(*id) || operation.lookup.as_ref() == Some(&transaction.query) {
+                operation.add(answer.clone(), transaction.query.target());
+                operation.queries.append(&mut pings);
             }
         }
     }
@@ -485,11 +495,17 @@ impl Operation {
         self.lookup.as_ref()?.target()
     }
 
+    /// The index of the answer of a host.
+    fn answer_of(&self, host: SocketAddr) -> Option<usize> {
+        self.answers
+            .iter()
+            .position(|answer| is_same_host(answer.address, host))
+    }
+
     /// Adds an answer. A host has one answer, however many ids it uses.
     fn add(&mut self, answer: Answer, target: Option<Id>) {
         let distance = |answer: &Answer| target.map(|target| target.to_key().distance(answer.id.to_key()));
-        let is_same = |other: &Answer| is_same_host(other.address, answer.address);
-        match self.answers.iter().position(is_same) {
+        match self.answer_of(answer.address) {
             Some(same) if distance(&self.answers[same]) <= distance(&answer) => return,
             Some(same) => self.answers[same] = answer,
             None => self.answers.push(answer),

@@ -38,6 +38,8 @@ struct Dht {
     now: Now,
     nodes: BTreeMap<SocketAddr, Node>,
     lie: Lie,
+    /// A node that names itself with a nearer id in each answer, beside made-up nodes; and its answers so far.
+    sybil: Option<(SocketAddr, u8)>,
     /// All queries, with their destinations.
     sent: Vec<(SocketAddr, Fields)>,
     arriving: VecDeque<(Instant, SocketAddr, Vec<u8>)>,
@@ -101,6 +103,7 @@ impl Dht {
             now: Now::default(),
             nodes: (0..count).map(node).collect(),
             lie: |_, _| {},
+            sybil: None,
             sent: Vec::new(),
             arriving: VecDeque::new(),
         };
@@ -144,6 +147,19 @@ impl Dht {
                 node.item.push(("seq", [b"i", &query["seq"][..], b"e"].concat()));
             }
             _ => {}
+        }
+        if let Some((_, answers)) = self
+            .sybil
+            .as_mut()
+            .filter(|(at, _)| *at == to && query["q"] == b"get_peers")
+        {
+            *answers += 1;
+            let id = |number: u8| [&HASH.0[..18], &[HASH.0[18] ^ !*answers, HASH.0[19] ^ number]].concat();
+            let made_up =
+                (1..16).flat_map(|number| [id(number), compact(([13, *answers, number, 1], 6881).into())]);
+            let named: Vec<_> = [id(0), compact(to)].into_iter().chain(made_up).collect();
+            replace(&mut results, "nodes", string(&named.concat()));
+            node.id.copy_from_slice(&id(0));
         }
         (self.lie)(query, &mut results);
         Some(response(&query["t"], results))
@@ -324,11 +340,29 @@ fn nothing_is_sent_to_private_addresses_and_system_ports() {
         let peers = addresses.map(|at| string(&at)).concat();
         replace(results, "values", [b"l", &peers[..], b"e"].concat());
     };
-    let answers = dht.run(|client, now| client.get_peers(now, HASH));
-    assert!(!answers.is_empty() && answers.iter().all(|answer| answer.peers.is_empty()));
     let forbidden = FORBIDDEN.map(|address| address.parse().unwrap());
     assert_eq!(dht.run(|client, now| client.bootstrap(now, &forbidden)), []);
+    // Public nodes are not believed by a client that accepts private addresses either.
+    let entry = dht.nearest(&HASH.0)[0];
+    for scope in [Scope::Global, Scope::Any] {
+        dht.client = Client::new(scope, [8; 32], dht.now);
+        dht.run(|client, now| client.bootstrap(now, &[entry]));
+        let answers = dht.run(|client, now| client.get_peers(now, HASH));
+        assert!(!answers.is_empty() && answers.iter().all(|answer| answer.peers.is_empty()));
+    }
     assert!(dht.sent.iter().all(|(to, _)| dht.nodes.contains_key(to)));
+}
+
+#[test]
+fn a_host_that_names_itself_under_ever_nearer_ids_hides_no_node() {
+    let mut dht = Dht::new(200, false, |_| true);
+    let nearest = dht.nearest(&HASH.0);
+    dht.sybil = Some((nearest[0], 0));
+    let answers = dht.run(|client, now| client.get_peers(now, HASH));
+    let answered = |node| answers.iter().any(|answer| answer.address == node);
+    assert!(nearest[..8].iter().copied().all(answered), "{answers:?}");
+    let misled = dht.sent.iter().filter(|(to, _)| !dht.nodes.contains_key(to));
+    assert!((1..=2 * 15).contains(&misled.count()));
 }
 
 #[test]
@@ -362,8 +396,9 @@ fn an_idle_client_sends_next_to_nothing() {
     dht.announce(HASH);
     let before = dht.sent.len();
     dht.run_until(None, dht.now.monotonic + Duration::from_secs(48 * 3600));
-    let hourly = (dht.sent.len() - before) / 48;
-    assert!(hourly <= 15, "{hourly} queries an hour");
+    let idle = &dht.sent[before..];
+    assert!(idle.iter().all(|(_, query)| query["q"] == b"ping"));
+    assert!(idle.len() <= 5 * 48, "{} queries in 48 hours", idle.len());
 }
 
 proptest! {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use kad_core::{Key, NetworkId};
 use kad_node::files::pinned::{PinError, PinnedFiles};
-use kad_node::{DenyList, JoinError, Mdns, Node};
+use kad_node::{DenyList, JoinError, Mdns, Node, RoleChoice};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::JoinSet;
@@ -126,6 +126,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
     let membership = args.join.network.membership(&file);
     let mdns = if args.mdns { Mdns::Always } else { Mdns::Auto };
     let peer_record = file.peer_record && !args.no_peer_record;
+    let is_in_mainline = peer_record && role != RoleChoice::Client && args.join.mainline(&file);
     let mut builder = (args.join.builder(&file)?)
         .role(role)
         .table(file.table(args.table.unwrap_or(file.table)))
@@ -160,7 +161,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
     let mut tasks = JoinSet::new();
     let started = async {
         forward.serve(&node)?;
-        announce::announce(&node, &network, &listen, peer_record && args.join.mainline(&file));
+        announce::announce(&node, &network, &listen, is_in_mainline);
         tasks.spawn(watch_joining(node.clone()));
         tasks.spawn(reload(node.clone(), deny, hangup));
         let running = Running {

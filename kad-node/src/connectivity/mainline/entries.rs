@@ -1,10 +1,11 @@
 //! Which of the addresses under an info hash are dialled.
 //!
 //! Any host can announce itself, and any holder can name any address. A false entry costs its victim eight datagrams
-//! and this node five seconds. So holders take turns, and each failed dial is charged to the holder that proposed it: one
-//! honest holder among liars is enough, and a host that fills the lists with its ports gets one dial of each batch.
+//! and this node five seconds. So holders and hosts take turns, and each failed dial is charged to both.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -43,6 +44,8 @@ pub(super) struct Entries {
     dials: Vec<Dial>,
     /// Counts lookups.
     lookup: u64,
+    /// Orders equal entries, differently at each node.
+    order: RandomState,
 }
 
 #[derive(Debug)]
@@ -80,26 +83,31 @@ impl Entries {
     pub(super) fn next_batch(&mut self, now: Instant, known: &[SocketAddr]) -> Vec<SocketAddr> {
         self.dials.retain(|dial| now.since(dial.at) < WINDOW);
         let mut votes = BTreeMap::new();
-        for (holder, entries) in &self.holders {
-            for entry in entries.iter().filter(|entry| !known.contains(entry)) {
-                let voters: &mut Vec<_> = votes.entry(*entry).or_default();
-                voters.extend(Some(*holder).filter(|holder| !voters.contains(holder)));
-            }
+        for entry in self.holders.iter().flat_map(|(_, entries)| entries) {
+            *votes.entry(*entry).or_insert(0) += 1;
         }
-        let mut batch: Vec<SocketAddr> = Vec::new();
+        votes.retain(|entry, _| !known.contains(entry));
+        let mut batch = Vec::new();
         while batch.len() < MAX_BATCH {
-            let proposals = self.holders.iter().filter_map(|(holder, entries)| {
-                let is_new_host = |to: &&SocketAddr| batch.iter().all(|other| host(*other) != host(**to));
-                let allowed = entries
-                    .iter()
-                    .filter(is_new_host)
-                    .filter(|to| self.allows(now, *holder, **to));
-                let rank =
-                    |to: &SocketAddr| Some((self.count(|dial| dial.to == *to), !votes.get(to)?.len(), *to));
-                let (tries, _, to) = allowed.filter_map(rank).min()?;
-                Some(((tries, self.charged(|dial| dial.holder == *holder)), *holder, to))
-            });
-            let Some((_, holder, to)) = proposals.min_by_key(|(rank, ..)| *rank) else {
+            let tally = Tally::of(&self.dials, self.lookup);
+            // New addresses first, then hosts and holders with few failures, near holders, and addresses that many name.
+            let rank = |place: usize, holder: SocketAddr, to: SocketAddr| {
+                let rank = (
+                    tally.rank(now, holder, to)?,
+                    place,
+                    Reverse(*votes.get(&to)?),
+                    self.order.hash_one(to),
+                );
+                Some((rank, holder, to))
+            };
+            let proposals = self
+                .holders
+                .iter()
+                .enumerate()
+                .flat_map(|(place, (holder, entries))| {
+                    entries.iter().filter_map(move |to| rank(place, *holder, *to))
+                });
+            let Some((_, holder, to)) = proposals.min() else {
                 break;
             };
             if self.dials.len() >= MAX_REMEMBERED
@@ -118,43 +126,71 @@ impl Entries {
         }
         batch
     }
+}
 
-    /// Whether a holder may propose an address. Repeated dials use only half of each limit, so that new entries find
-    /// room beside those of members that have left.
-    fn allows(&self, now: Instant, holder: SocketAddr, to: SocketAddr) -> bool {
-        let tries = self.count(|dial| dial.to == to);
-        let pause = FIRST_PAUSE.saturating_mul(4_u32.saturating_pow(tries.saturating_sub(1) as u32));
-        let is_due = self.count(|dial| dial.to == to && now.since(dial.at) < pause) == 0;
+/// What a failed dial is charged to. In private networks each port counts as a host and a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Account {
+    Window,
+    Lookup(u64),
+    Holder(SocketAddr),
+    Host(Result<u64, SocketAddr>),
+    Group(Result<u64, SocketAddr>),
+}
+
+/// The accounts of a dial, with their limits.
+fn accounts(lookup: u64, holder: SocketAddr, to: SocketAddr) -> [(Account, usize); 5] {
+    let groups = AddressGroups::of_ip(to.ip()).ok_or(to);
+    [
+        (Account::Host(groups.map(|groups| groups.host)), MAX_PER_HOST),
+        (Account::Holder(holder), MAX_PER_HOLDER),
+        (Account::Group(groups.map(|groups| groups.narrow)), MAX_PER_GROUP),
+        (Account::Lookup(lookup), MAX_PER_LOOKUP),
+        (Account::Window, MAX_PER_WINDOW),
+    ]
+}
+
+/// The remembered dials, counted.
+struct Tally {
+    lookup: u64,
+    failures: BTreeMap<Account, usize>,
+    /// The dials to each address, and the time of the latest.
+    tries: BTreeMap<SocketAddr, (u32, Instant)>,
+}
+
+impl Tally {
+    fn of(dials: &[Dial], lookup: u64) -> Self {
+        let (mut failures, mut tries) = (BTreeMap::new(), BTreeMap::new());
+        for dial in dials {
+            for (account, _) in accounts(dial.lookup, dial.holder, dial.to) {
+                *failures.entry(account).or_default() += usize::from(dial.is_charged);
+            }
+            let (count, latest) = tries.entry(dial.to).or_insert((0, dial.at));
+            (*count, *latest) = (*count + 1, dial.at);
+        }
+        Self {
+            lookup,
+            failures,
+            tries,
+        }
+    }
+
+    /// The earlier dials to an address, and the failures of its host and its holder; `None` if it may not be dialled
+    /// now. Repeated dials use only half of each limit, so that new entries find room beside those of members that have
+    /// left.
+    fn rank(&self, now: Instant, holder: SocketAddr, to: SocketAddr) -> Option<(u32, usize, usize)> {
+        let (tries, latest) = self.tries.get(&to).copied().unwrap_or_default();
+        if tries > 0 && now.since(latest) < FIRST_PAUSE.saturating_mul(4_u32.saturating_pow(tries - 1)) {
+            return None;
+        }
         let share = if tries == 0 { 1 } else { 2 };
-        is_due
-            && self.charged(|_| true) < MAX_PER_WINDOW / share
-            && self.charged(|dial| dial.lookup == self.lookup) < MAX_PER_LOOKUP / share
-            && self.charged(|dial| dial.holder == holder) < MAX_PER_HOLDER / share
-            && self.charged(|dial| host(dial.to) == host(to)) < MAX_PER_HOST / share
-            && self.charged(|dial| group(dial.to) == group(to)) < MAX_PER_GROUP / share
+        let failures = |account| self.failures.get(&account).copied().unwrap_or_default();
+        let all @ [(host, _), (holder, _), ..] = accounts(self.lookup, holder, to);
+        let has_room = all
+            .into_iter()
+            .all(|(account, limit)| failures(account) < limit / share);
+        has_room.then(|| (tries, failures(host), failures(holder)))
     }
-
-    fn count(&self, is_counted: impl Fn(&Dial) -> bool) -> usize {
-        self.dials.iter().filter(|dial| is_counted(dial)).count()
-    }
-
-    fn charged(&self, is_counted: impl Fn(&Dial) -> bool) -> usize {
-        self.count(|dial| dial.is_charged && is_counted(dial))
-    }
-}
-
-/// The host of an address. In private networks each port counts as one.
-fn host(address: SocketAddr) -> Result<u64, SocketAddr> {
-    AddressGroups::of_ip(address.ip())
-        .map(|groups| groups.host)
-        .ok_or(address)
-}
-
-/// The address group (IPv4 /24, IPv6 /48) of an address.
-fn group(address: SocketAddr) -> Result<u64, SocketAddr> {
-    AddressGroups::of_ip(address.ip())
-        .map(|groups| groups.narrow)
-        .ok_or(address)
 }
 
 #[cfg(test)]
@@ -199,17 +235,35 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_600_ports_gets_one_dial_of_a_batch_and_eight_in_an_hour() {
-        let ports: Vec<_> = (2000..2600).map(|port| at(40, 0, port)).collect();
+    fn hosts_with_600_ports_take_turns_with_a_member_and_get_eight_dials_each() {
+        let ports: Vec<_> = (2000..2600)
+            .flat_map(|port| [at(40, 0, port), at(41, 0, port)])
+            .collect();
         let mut holders: Vec<_> = (0..8)
             .map(|holder| (at(holder, 0, 6881), ports.clone()))
             .collect();
         holders[7].1.push(MEMBER);
         let mut entries = Entries::default();
         entries.replace(holders.clone());
-        assert_eq!(entries.next_batch(after(0), &[]), [ports[0], MEMBER]);
+        assert_eq!(entries.next_batch(after(0), &[])[2], MEMBER);
         entries.replace(holders);
-        assert_eq!(all_batches(&mut entries, after(1)).len(), MAX_PER_HOST - 1);
+        assert_eq!(all_batches(&mut entries, after(1)).len(), 2 * MAX_PER_HOST - 3);
+    }
+
+    #[test]
+    fn a_member_is_dialled_in_two_batches_after_seven_restarts_with_new_ports() {
+        let ports: Vec<_> = (0..8).map(|restart| at(50, 0, 4000 + restart)).collect();
+        let mut entries = Entries::default();
+        entries.replace(
+            (0..8)
+                .map(|holder| (at(holder, 0, 6881), ports.clone()))
+                .collect(),
+        );
+        let mut dialled = [0, 5]
+            .map(|second| entries.next_batch(after(second), &[]))
+            .concat();
+        dialled.sort_unstable();
+        assert_eq!(dialled, ports);
     }
 
     #[test]
@@ -251,7 +305,7 @@ mod tests {
             let member = at(50, 0, 2000 + number);
             announced.push(member);
             entries.update(holder, announced[announced.len().saturating_sub(100)..].to_vec());
-            assert_eq!(entries.next_batch(after(10 * u64::from(number)), &[]), [member]);
+            assert_eq!(entries.next_batch(after(10 * u64::from(number)), &[])[0], member);
             entries.confirm(member);
         }
         assert_eq!(entries.dials.len(), MAX_REMEMBERED);

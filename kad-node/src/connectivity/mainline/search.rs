@@ -11,6 +11,7 @@
 //! A poll asks one holder for new entries and dials them. A newcomer behind a NAT has dialled this node before it
 //! announced itself, so its NAT admits that dial: the two punch a hole without any relay.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +61,9 @@ const ROLE_WITHIN: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
+/// The nearest nodes of a lookup that are polled until this node has announced itself (K of BEP 5).
+const POLLED: usize = 8;
+
 /// Servers that announce themselves in a round, however large the network is.
 const ANNOUNCERS: u64 = 20;
 
@@ -96,14 +100,55 @@ pub(crate) struct Triggers {
 struct Progress {
     clock: Clock,
     entries: Entries,
-    /// The nodes that have taken the announcement, in the order of polls.
-    holders: Vec<(SocketAddr, Id)>,
+    /// The latest lookups, until this node has announced itself with their tokens.
+    unannounced: Vec<Lookup>,
+    /// The nodes to poll, the next one first.
+    holders: VecDeque<Holder>,
     /// The addresses at which Mainline nodes see this one.
     observed: Vec<SocketAddr>,
 }
 
+impl Progress {
+    /// The next holder of each family, which then goes last.
+    fn next_holders(&mut self) -> Vec<Holder> {
+        let next = |is_ipv4| {
+            let index = self
+                .holders
+                .iter()
+                .position(|holder| holder.address.is_ipv4() == is_ipv4)?;
+            let holder = self.holders.remove(index)?;
+            self.holders.push_back(holder);
+            Some(holder)
+        };
+        [true, false].into_iter().filter_map(next).collect()
+    }
+}
+
 /// The answers to the lookup of an info hash in one family.
-type Lookup = (Family, (Id, Vec<Answer>));
+struct Lookup {
+    family: Family,
+    hash: Id,
+    answers: Vec<Answer>,
+}
+
+/// A node that stores the entries of an info hash.
+#[derive(Clone, Copy)]
+struct Holder {
+    address: SocketAddr,
+    hash: Id,
+    /// The address at which it has seen this node.
+    observed: Option<SocketAddr>,
+}
+
+impl Holder {
+    fn of(answer: &Answer, hash: Id) -> Self {
+        Self {
+            address: answer.address,
+            hash,
+            observed: answer.observed,
+        }
+    }
+}
 
 impl<A: WireAddress> Search<A> {
     /// Runs until the node stops.
@@ -119,7 +164,12 @@ impl<A: WireAddress> Search<A> {
     async fn report_failure(&self, mut is_lost: watch::Receiver<bool>) {
         if is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
             sleep(FOUND_WITHIN).await;
-            if self.is_alone() {
+            let mut table_state = self.table_state.clone();
+            if table_state
+                .wait_for(|state| *state == TableState::Empty)
+                .await
+                .is_ok()
+            {
                 self.fail(JoinError::NoMemberFound);
             }
         }
@@ -139,7 +189,8 @@ impl<A: WireAddress> Search<A> {
         let mut progress = Progress {
             clock: Clock::new(),
             entries: Entries::default(),
-            holders: Vec::new(),
+            unannounced: Vec::new(),
+            holders: VecDeque::new(),
             observed: Vec::new(),
         };
         let (mut retry, mut retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
@@ -184,11 +235,11 @@ impl<A: WireAddress> Search<A> {
         let families = self.dht.connect().await?;
         let has_met = is_lost && self.meet_operators(&families).await;
         if self.announces && !has_met && (is_lost || self.is_announcer().await) {
-            let lookups = self.look_up(progress, &families).await?;
+            self.look_up(progress, &families).await?;
             match is_lost {
-                true => self.search(progress, lookups).await,
+                true => self.search(progress).await,
                 false => {
-                    self.announce(progress, lookups).await;
+                    self.announce(progress).await;
                     self.dial_entries(progress).await;
                 }
             }
@@ -205,57 +256,70 @@ impl<A: WireAddress> Search<A> {
     }
 
     /// Looks up the info hashes, and replaces the entries.
-    async fn look_up(&self, progress: &mut Progress, families: &[Family]) -> Result<Vec<Lookup>, JoinError> {
+    async fn look_up(&self, progress: &mut Progress, families: &[Family]) -> Result<(), JoinError> {
         let hashes = self.rendezvous.info_hashes(unix_now());
-        let asked: Vec<_> = (families.iter())
-            .flat_map(|family| hashes.iter().map(|hash| (*family, *hash)))
-            .collect();
-        let answers = self
-            .dht
-            .run_each(asked.clone(), |client, now, hash| client.get_peers(now, hash))
-            .await;
+        let look_up = async |family, hash| Lookup {
+            family,
+            hash,
+            answers: self
+                .dht
+                .run(family, move |client, now| client.get_peers(now, hash))
+                .await,
+        };
+        let mut lookups = Vec::new();
+        for family in families {
+            lookups.extend(hashes.iter().map(|hash| look_up(*family, *hash)));
+        }
+        let lookups = join_all(lookups).await;
         // The nearest holders of each lookup come first.
-        let mut holders: Vec<_> = answers
-            .iter()
-            .flat_map(|answers| answers.iter().enumerate())
-            .collect();
-        holders.sort_by_key(|(rank, _)| *rank);
-        if holders.is_empty() {
+        let mut ranked = Vec::new();
+        for lookup in &lookups {
+            ranked.extend(
+                lookup
+                    .answers
+                    .iter()
+                    .enumerate()
+                    .map(|(rank, answer)| (rank, lookup.hash, answer)),
+            );
+        }
+        ranked.sort_by_key(|(rank, ..)| *rank);
+        if ranked.is_empty() {
             return Err(self.dht.unreachable(&[]));
         }
         tracing::debug!(
             ?hashes,
-            answers = holders.len(),
+            answers = ranked.len(),
             "looked for members in the Mainline DHT"
         );
-        let holders = holders
+        let entries = ranked
             .iter()
-            .map(|(_, holder)| (holder.address, holder.peers.clone()));
-        progress.entries.replace(holders.collect());
-        progress.observed = answers
-            .iter()
-            .filter_map(|answers| Answer::observed_by_most(answers))
+            .map(|(.., answer)| (answer.address, answer.peers.clone()));
+        progress.entries.replace(entries.collect());
+        let nearest = ranked.iter().filter(|(rank, ..)| *rank < POLLED);
+        progress.holders = nearest
+            .map(|(_, hash, answer)| Holder::of(answer, *hash))
             .collect();
-        let lookups = asked.into_iter().zip(answers);
-        Ok(lookups
-            .map(|((family, hash), answers)| (family, (hash, answers)))
-            .collect())
+        let observed = lookups
+            .iter()
+            .filter_map(|lookup| Answer::observed_by_most(&lookup.answers));
+        progress.observed = observed.collect();
+        progress.unannounced = lookups;
+        Ok(())
     }
 
     /// Dials entries until a member answers. Otherwise this node is the first of its network.
-    async fn search(&self, progress: &mut Progress, lookups: Vec<Lookup>) {
-        let mut unannounced = Some(lookups);
+    async fn search(&self, progress: &mut Progress) {
         for _ in 0..MAX_BATCHES {
             if !self.dial_entries(progress).await || !self.is_alone() {
                 break;
             }
-            // The dialled nodes may be behind NATs, and have to dial back while the mapping of this dial lasts.
-            self.announce(progress, unannounced.take().unwrap_or_default())
-                .await;
         }
         if self.is_alone() {
             self.become_first().await;
-            self.announce(progress, unannounced.unwrap_or_default()).await;
+        }
+        // The entry of a client would soon be one more address to dial in vain.
+        if self.is_server() {
+            self.announce(progress).await;
         }
     }
 
@@ -270,49 +334,69 @@ impl<A: WireAddress> Search<A> {
         let _ = timeout(ROLE_WITHIN, report.wait_for(|report| report.role == Role::Server)).await;
     }
 
-    async fn announce(&self, progress: &mut Progress, lookups: Vec<Lookup>) {
-        let hashes: Vec<_> = lookups.iter().map(|(_, (hash, _))| *hash).collect();
-        // A router may map another port than the one that its NAT uses for outgoing packets.
+    /// Announces this node, once after each lookup. The nodes that take the announcement are polled from now on.
+    async fn announce(&self, progress: &mut Progress) {
         let report = self.transport.reach().network_report().borrow().clone();
-        let with_port = lookups.into_iter().map(|(family, lookup)| {
+        let announce = async |Lookup {
+                                  family,
+                                  hash,
+                                  answers,
+                              }| {
+            // A router may map another port than the one that its NAT uses for outgoing packets.
             let mut addresses = report.reachable.iter().chain(&report.mapped);
-            let port = addresses.find(|address| Family::of(address.ip()) == family);
-            (family, (lookup, port.map(SocketAddr::port)))
-        });
-        let announced = self.dht.run_each(
-            with_port.collect::<Vec<_>>(),
-            |client, now, ((hash, answers), port)| client.announce(now, hash, port, &answers),
-        );
-        for (hash, holders) in hashes.into_iter().zip(announced.await) {
-            tracing::debug!(%hash, holders = holders.len(), "announced this node in the Mainline DHT");
-            progress
-                .holders
-                .extend(holders.iter().map(|holder| (holder.address, hash)));
+            let port = addresses
+                .find(|address| Family::of(address.ip()) == family)
+                .map(SocketAddr::port);
+            let taken = self
+                .dht
+                .run(family, move |client, now| {
+                    client.announce(now, hash, port, &answers)
+                })
+                .await;
+            tracing::debug!(%hash, holders = taken.len(), "announced this node in the Mainline DHT");
+            taken
+                .iter()
+                .map(|answer| Holder::of(answer, hash))
+                .collect::<Vec<_>>()
+        };
+        let announcements: Vec<_> = progress.unannounced.drain(..).map(announce).collect();
+        let holders = join_all(announcements).await.concat();
+        if !holders.is_empty() {
+            progress.holders = holders.into();
         }
     }
 
-    /// Asks the holders for new entries in turn, and dials them. Returns when the address of this node has changed.
+    /// Asks the holders of each family for new entries in turn, and dials them. Returns when the address of this node
+    /// has changed.
     async fn poll(&self, progress: &mut Progress) {
-        let (mut pause, mut due) = (FIRST_POLL, Instant::now() + FIRST_POLL);
-        let (began, holders) = (Instant::now(), progress.holders.clone());
-        for (holder, hash) in holders.into_iter().cycle() {
+        let began = Instant::now();
+        let (mut pause, mut due) = (FIRST_POLL, began + FIRST_POLL);
+        while !progress.holders.is_empty() {
             sleep_until(due).await;
             pause = (2 * pause).min(POLL);
             due = Instant::now() + pause;
             if !self.is_alone() && !self.may_be_behind_nat() {
                 continue;
             }
-            let asked =
-                move |client: &mut kad_core::mainline::Client, now| client.get_peers_from(now, holder, hash);
-            let (answers, ()) =
-                join(self.dht.run(Family::of(holder.ip()), asked), self.keep_mappings()).await;
-            for answer in answers {
-                let is_known = |seen: SocketAddr| progress.observed.iter().any(|own| own.ip() == seen.ip());
+            let ask = async |holder: Holder| {
+                let family = Family::of(holder.address.ip());
+                let asked = self.dht.run(family, move |client, now| {
+                    client.get_peers_from(now, holder.address, holder.hash)
+                });
+                Some((holder, asked.await.pop()?))
+            };
+            let asked: Vec<_> = progress.next_holders().into_iter().map(ask).collect();
+            let (answers, ()) = join(join_all(asked), self.keep_mappings()).await;
+            for (holder, answer) in answers.into_iter().flatten() {
+                let has_moved = holder
+                    .observed
+                    .zip(answer.observed)
+                    .is_some_and(|(then, now)| then != now);
                 // A holder that lies about the address causes one round a minute.
-                if answer.observed.is_some_and(|seen| !is_known(seen)) && began.elapsed() >= FIRST_RETRY {
+                if has_moved && began.elapsed() >= FIRST_RETRY {
                     return;
                 }
-                progress.entries.update(holder, answer.peers);
+                progress.entries.update(holder.address, answer.peers);
             }
             self.dial_entries(progress).await;
         }
@@ -347,6 +431,10 @@ impl<A: WireAddress> Search<A> {
             if is_member {
                 progress.entries.confirm(*address);
             }
+        }
+        // The dialled nodes may be behind NATs, and have to dial back while the mappings of these dials last.
+        if !batch.is_empty() && self.is_alone() {
+            self.announce(progress).await;
         }
         !batch.is_empty()
     }
