@@ -46,9 +46,6 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
         .every(options.soonest.min(args.every), args.every);
     let client = &args.client;
     with_node(client, async |node| {
-        reply::notice(
-            "waiting for versions of the record; the owner is named by its public key, not by its node id",
-        );
         let mut watch = node.watch(key, options);
         let (mut changes, mut is_failing) = (0, false);
         while args.count.is_none_or(|count| changes < count) {
