@@ -68,7 +68,7 @@
 //!             Output::Request { id, to, request } => {
 //!                 requests.push((node, id));
 //!                 let (from, reply_to) = (contact(node), ReplyId(requests.len() as u64 - 1));
-//!                 let input = Input::Request { from, authenticated: true, read_only: false, reply_to, request };
+//!                 let input = Input::Request { from, authenticated: true, client_mode: false, reply_to, request };
 //!                 link.push_back((to.address, input));
 //!             }
 //!             Output::Response { reply_to, response } => {

@@ -71,7 +71,7 @@ fn every_knob_of_the_core_can_be_turned_in_a_scenario() {
     /// limits are enabled or disabled together.
     const OTHERS: [&str; 8] = [
         "tuning",
-        "read_only",
+        "client_mode",
         "stores",
         "puzzle_bits",
         "narrow_per_bucket",
