@@ -150,6 +150,9 @@ pub(crate) struct Driver<T: Transport> {
     next_reply: u64,
     /// Limits how many contacts are dialled at their former addresses.
     checks: Arc<Semaphore>,
+    /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
+    /// for pages delays other requests by up to 360 ms.
+    pages: Arc<Semaphore>,
     /// When this node last dialled an address that a peer has for this node's id.
     own_id_dialled: Option<Instant>,
 }
@@ -174,6 +177,7 @@ impl<T: Transport> Driver<T> {
             replies: HashMap::new(),
             next_reply: 0,
             checks: Arc::new(Semaphore::new(MAX_CHECKS)),
+            pages: half_of_the_cores(),
             own_id_dialled: None,
         };
         let mut orders = Vec::with_capacity(BATCH);
@@ -332,8 +336,7 @@ async fn accept<T: Transport>(
     policy: Arc<Policy>,
     inbound: mpsc::Sender<Incoming<T::Address, T::Reply>>,
 ) {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let verifying = Arc::new(Semaphore::new(cores.div_ceil(2)));
+    let verifying = half_of_the_cores();
     while let Some(Inbound { from, frame, reply }) = transport.accept().await {
         let is_store = Codec::is_store(&frame);
         let admitted = admit(codec.clone(), policy.clone(), from, frame, reply, inbound.clone());
@@ -379,4 +382,10 @@ async fn admit<A: kad_net::WireAddress, R: kad_net::Reply>(
             }
         }
     }
+}
+
+/// A limit for work that needs the processor, and that peers can cause.
+fn half_of_the_cores() -> Arc<Semaphore> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    Arc::new(Semaphore::new(cores.div_ceil(2)))
 }

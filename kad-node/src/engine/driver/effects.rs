@@ -14,7 +14,7 @@ use kad_store::{
     StoreError,
     answer::{self, Damage},
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Completion, Driver};
@@ -108,7 +108,7 @@ impl<T: Transport> Driver<T> {
             StoreOp::Due(asked) => {
                 let (reader, renewing) = (self.parts.reader.clone(), self.renewing(now.unix));
                 let damaged = self.damaged();
-                self.read(id, move || {
+                self.read(id, None, move || {
                     let mut reply = answer::due(&reader, &renewing.rules, &asked, now.unix, damaged)?;
                     if let StoreReply::Due(due) = &mut reply {
                         due.iter_mut().for_each(|due| renewing.renew(due));
@@ -136,7 +136,11 @@ impl<T: Transport> Driver<T> {
             op => {
                 let (reader, rules) = (self.parts.reader.clone(), *self.parts.codec.rules());
                 let damaged = self.damaged();
-                self.read(id, move || answer::read(&reader, &op, &rules, now.unix, damaged));
+                let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
+                let limit = is_page.then(|| self.pages.clone());
+                self.read(id, limit, move || {
+                    answer::read(&reader, &op, &rules, now.unix, damaged)
+                });
             }
         }
     }
@@ -179,13 +183,24 @@ impl<T: Transport> Driver<T> {
             .handle(now, Input::Store { id, reply }, &mut self.outbox);
     }
 
-    /// Reads the store on a blocking thread. A panic of the reader counts as a failure.
-    fn read(&self, id: StoreId, read: impl FnOnce() -> Result<StoreReply, StoreError> + Send + 'static) {
+    /// Reads the store on a blocking thread, once `limit` has a permit. A panic of the reader counts as a failure.
+    fn read(
+        &self,
+        id: StoreId,
+        limit: Option<Arc<Semaphore>>,
+        read: impl FnOnce() -> Result<StoreReply, StoreError> + Send + 'static,
+    ) {
         let (completions, policy) = (self.completions.clone(), self.parts.policy.clone());
         let storage = self.parts.storage.clone();
-        let reading =
-            tokio::task::spawn_blocking(move || read().map(|reply| policy.of_reply(reply, unix_now())));
         tokio::spawn(async move {
+            let permit = match limit {
+                Some(limit) => limit.acquire_owned().await.ok(),
+                None => None,
+            };
+            let reading = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                read().map(|reply| policy.of_reply(reply, unix_now()))
+            });
             let reply = match reading.await {
                 Ok(Ok(reply)) => reply,
                 Ok(Err(error)) => {
