@@ -65,7 +65,8 @@ pub(crate) fn run<S: AsRef<OsStr>>(arguments: &[S]) -> Outcome {
 pub(crate) fn run_with_input<S: AsRef<OsStr>>(arguments: &[S], input: &[u8]) -> Outcome {
     let mut command = kad_node();
     let mut child = command.args(arguments).stdin(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input).unwrap();
+    // A command that ends early has the reason in its outcome.
+    let _ = child.stdin.take().unwrap().write_all(input);
     outcome(child)
 }
 
