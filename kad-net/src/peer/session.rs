@@ -27,6 +27,7 @@ pub(crate) mod windows;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kad_core::{NodeId, Source};
@@ -260,6 +261,7 @@ impl PeerSession {
             };
             let error = match answer {
                 Ok(Some(Answer::Accepted)) => {
+                    state.is_accepted.store(true, Relaxed);
                     return match tokio::time::timeout(deadline, state.quic()).await {
                         Ok(Ok(_)) => Ok(()),
                         Ok(Err(error)) => Err(ConnectError::of_end(error)),

@@ -38,6 +38,8 @@ pub(crate) struct State {
     pub(crate) protocol: Protocol,
     /// Whether this node opened it.
     pub(crate) dialled: bool,
+    /// Whether the peer has known this connection. A question about it could otherwise overtake the request for it.
+    pub(crate) is_accepted: AtomicBool,
     pub(crate) session: Arc<PeerSession>,
     ended: watch::Sender<Option<ConnectionError>>,
     /// Set after its handshake.
@@ -65,6 +67,7 @@ impl State {
             id,
             protocol,
             dialled,
+            is_accepted: AtomicBool::new(!dialled),
             window: Mutex::new(session.windows.open()),
             session,
             ended: watch::Sender::new(None),
@@ -238,7 +241,7 @@ impl State {
                         continue;
                     }
                     attached = Some(now.attach(&self.session));
-                    asks = Some(is_known(now, self.id).boxed());
+                    asks = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(now, self.id).boxed());
                 }
                 Ok(()) = healthy.changed() => {
                     // The path answers again.
