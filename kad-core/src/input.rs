@@ -129,7 +129,7 @@ pub enum Command<A> {
     Store {
         /// The record.
         record: Record,
-        /// Store only where this is the current version; 0 for none.
+        /// Store only where no later version than this is held; 0 for none.
         expected: Option<u64>,
         /// Whether this node keeps a copy and republishes it.
         pin: bool,

@@ -99,7 +99,7 @@ pub struct Refused {
     pub denied: u64,
     /// Older than the stored version.
     pub stale: u64,
-    /// The stored version is not the expected one.
+    /// The stored version is later than the expected one.
     pub conflict: u64,
     /// The store is full.
     pub full: u64,

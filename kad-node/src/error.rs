@@ -102,10 +102,10 @@ pub enum NodeError {
         "this node's own store has no room for it; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
     )]
     NoRoom,
-    /// Another writer was faster: holders have another version than the expected one.
-    #[error("another writer has changed the record to version {current}")]
+    /// Holders have a newer version, or another one than expected. Usually another writer was faster.
+    #[error("the record has version {current}, which conflicts with this write")]
     Conflict {
-        /// The newest version that a holder reported.
+        /// The newest version that a holder reported; 0 if there is none.
         current: u64,
     },
     /// More nodes refused the version than stored it, because the record changes too fast.

@@ -146,12 +146,11 @@ pub(crate) fn check(operations: &[Operation], promise: Promise, rest: u64) -> Ve
                     let two = |other: &Operation| Violation::TwoWinners(operation.clone(), other.clone());
                     violations.extend(rivals.map(two));
                 }
-                let alarmed = *told == Told::Conflict;
-                if alarmed
-                    && !operations
-                        .iter()
-                        .any(|other| is_rival(other, operation, version, *expected))
-                {
+                let is_cause = |other: &Operation| {
+                    is_rival(other, operation, version, *expected)
+                        || expected.is_some() && may_overtake(other, operation)
+                };
+                if *told == Told::Conflict && !operations.iter().any(is_cause) {
                     violations.push(Violation::FalseAlarm(operation.clone()));
                 }
             }
@@ -271,6 +270,12 @@ fn is_rival(other: &Operation, operation: &Operation, version: &Version, expecte
     other != operation
         && other.began < operation.ended
         && writes(other).is_some_and(|theirs| theirs.seq >= version.seq || unexpected(theirs))
+}
+
+/// Whether `other` may have read the version of `write` from one holder, and repaired others before the write reached
+/// them. All operations read. Holders cannot tell that from a second writer of the same bytes.
+fn may_overtake(other: &Operation, write: &Operation) -> bool {
+    other.client != write.client && other.began < write.ended && write.began < other.ended
 }
 
 /// How often writers received each result, for the message of a test.

@@ -178,7 +178,7 @@ impl<A: Address> StoreTask<A> {
         }
     }
 
-    /// The record, to be stored only if the holder has the `expected` version.
+    /// The record, to be stored only if the holder has no later version than `expected`.
     fn entry(&self, expected: Option<u64>) -> StoreEntry {
         StoreEntry {
             record: Ok(self.record.clone()),

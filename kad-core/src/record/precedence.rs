@@ -16,21 +16,20 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
 
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
 /// transaction as the write.
+///
+/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version is no sign
+/// of another writer: the holder has missed a write, or has joined since.
 #[must_use]
 pub fn judge(held: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
-    if let Some(expected) = expected {
-        let current = held.map_or(0, RawRecord::seq);
-        if current != expected {
-            return Verdict::Conflict { current };
-        }
+    let current = held.map_or(0, RawRecord::seq);
+    if expected.is_some_and(|expected| expected < current) {
+        return Verdict::Conflict { current };
     }
     match held.map(|held| precedence(incoming.as_raw(), held)) {
         None | Some(Ordering::Greater) => Verdict::Stored,
         Some(Ordering::Equal) => Verdict::Unchanged,
         Some(Ordering::Less) if incoming.kind() == Kind::Immutable => Verdict::Unchanged,
-        Some(Ordering::Less) => Verdict::Stale {
-            current: held.map_or(0, RawRecord::seq),
-        },
+        Some(Ordering::Less) => Verdict::Stale { current },
     }
 }
 
@@ -47,9 +46,9 @@ pub enum Verdict {
         /// The current version.
         current: u64,
     },
-    /// The expected version is not the current one.
+    /// The node has a later version than the expected one.
     Conflict {
-        /// The current version, 0 for none.
+        /// The current version.
         current: u64,
     },
     /// A limit of the store is reached.

@@ -271,13 +271,13 @@ fn a_read_repairs_holders_of_an_older_version() {
 }
 
 #[test]
-fn a_write_that_expects_another_version_is_a_conflict() {
+fn a_write_that_expects_an_earlier_version_is_a_conflict() {
     let mut world = Simulation::joined(206, 40, &Config::default());
     let now = world.unix();
     put(&mut world, 5, &version(1, 1, b"old", now), false);
     let command = Command::Store {
         record: version(1, 3, b"new", now),
-        expected: Some(2),
+        expected: Some(0),
         pin: false,
         enough: usize::MAX,
     };

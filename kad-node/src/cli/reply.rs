@@ -307,6 +307,9 @@ impl From<NodeError> for Failure {
                 Self::negative(format!("{error}; try again later, or add nodes"))
             }
             NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
+            NodeError::Conflict { current: 0 } => {
+                Self::negative("the record does not exist; create it with --expected 0".to_owned())
+            }
             NodeError::Conflict { current } => Self::negative(format!(
                 "version {current} exists already; read it and write a newer one"
             )),

@@ -21,7 +21,7 @@ pub struct MutableOptions {
     pub put: PutOptions,
     /// The version number to write. Default: one more than `expected`, or than the newest version that a quorum has.
     pub seq: Option<u64>,
-    /// Store only where this version is held, 0 for none. Detects a concurrent writer, but elects no winner.
+    /// Write only if this is the newest version, 0 for none. Detects a concurrent writer, but elects no winner.
     pub expected: Option<u64>,
 }
 
@@ -39,8 +39,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Writes a version of the record of `owner` under `salt`.
     ///
     /// With [`expected`](MutableOptions::expected), the write succeeds if three quarters of the nearest nodes that
-    /// answered have stored it, and none of them reports a concurrent version afterwards. A failure means that there
-    /// was another writer, not that the other one won: read again.
+    /// answered have stored it, and none of them reports a concurrent version afterwards. A conflict does not mean that
+    /// another version has won: read again.
     ///
     /// # Errors
     /// As for [`put`](Self::put); [`NodeError::Conflict`] if there is a newer version, another version than expected,
@@ -77,9 +77,14 @@ impl<A: kad_net::WireAddress> Node<A> {
         options: MutableOptions,
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(&owner.public(), salt);
-        let before = self.known(key, self.inner.quorum).await?;
-        let current = before.as_ref().map_or(0, |record| record.seq());
-        if options.expected.is_some_and(|expected| expected < current) {
+        let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
+        let mut before = self.known(key, self.inner.quorum).await?;
+        if options.expected > Some(seq_of(&before)) {
+            // The expected version may have reached only a few holders.
+            before = self.known(key, usize::MAX).await?;
+        }
+        let current = seq_of(&before);
+        if options.expected.is_some_and(|expected| expected != current) {
             return Err(NodeError::Conflict { current });
         }
         let (rules, now) = (&self.inner.rules, unix_now());

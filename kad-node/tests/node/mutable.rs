@@ -20,6 +20,11 @@ fn liar() -> Judge {
 
 /// `count` nodes with 8 replicas per record. The last `liars` of them lie.
 async fn nodes(count: u8, liars: u8) -> Vec<Node<SocketAddr>> {
+    nodes_with(count, liars, &liar()).await
+}
+
+/// The same where the last `faulty` nodes have another judge.
+async fn nodes_with(count: u8, faulty: u8, judge: &Judge) -> Vec<Node<SocketAddr>> {
     let network = Network::new(1, Conditions::default());
     let mut nodes = Vec::new();
     for number in 0..count {
@@ -34,8 +39,8 @@ async fn nodes(count: u8, liars: u8) -> Vec<Node<SocketAddr>> {
         if number > 0 {
             builder = builder.bootstrap(address(0));
         }
-        if number >= count - liars {
-            builder = builder.judge(liar());
+        if number >= count - faulty {
+            builder = builder.judge(judge.clone());
         }
         let node = builder.spawn_with(keypair, transport).await.unwrap();
         if number > 0 {
@@ -104,6 +109,40 @@ async fn where_a_third_lies_a_comparison_fails_and_a_plain_write_does_not() {
         .await
         .unwrap();
     assert_eq!(stored.refused, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn holders_that_have_missed_a_version_cause_no_conflict() {
+    let misses_the_second: Judge = Arc::new(|held, record, expected| match (record.kind(), record.seq()) {
+        (Kind::Mutable, 2) => Verdict::Failed,
+        _ => judge(held, record, expected),
+    });
+    let nodes = nodes_with(9, 4, &misses_the_second).await;
+    let owner = Keypair::from_secret(&[92; 32]);
+    for value in ["first", "second"] {
+        nodes[1]
+            .put_mutable(&owner, b"a", value, settled())
+            .await
+            .unwrap();
+    }
+    let third = nodes[2].put_mutable(&owner, b"a", "third", expecting(2)).await;
+    let third = third.unwrap();
+    assert_eq!((third.seq, third.refused), (3, 0), "{third:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
+    let nodes = nodes(9, 0).await;
+    let owner = Keypair::from_secret(&[91; 32]);
+    for version in 0..2 {
+        let early = nodes[1].put_mutable(&owner, b"a", "early", expecting(5)).await;
+        let is_conflict = matches!(early, Err(NodeError::Conflict { current }) if current == version);
+        assert!(is_conflict, "{early:?}");
+        let next = nodes[2]
+            .put_mutable(&owner, b"a", "next", expecting(version))
+            .await;
+        assert_eq!(next.unwrap().seq, version + 1);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -207,11 +207,6 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
         })
     };
     same(
-        &swap(1, 7),
-        &Verdict::Conflict { current: 0 },
-        "an expected version that is not there is a conflict",
-    );
-    same(
         &swap(2, 0),
         &Verdict::Stored,
         "version 0 is expected where nothing is held",
@@ -224,13 +219,18 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
     same(
         &swap(3, 1),
         &Verdict::Conflict { current: 2 },
-        "another expected version is a conflict",
+        "a later version than expected is a conflict",
     );
     same(&swap(3, 2), &Verdict::Stored, "the expected version is replaced");
     same(
         &store.flushed(&version(3)).raw,
         version(3).as_raw(),
         "a conflict changes nothing",
+    );
+    same(
+        &swap(8, 7),
+        &Verdict::Stored,
+        "a holder that has missed versions catches up",
     );
 }
 

@@ -310,8 +310,7 @@ class Storing(AgainstDaemons):
 
     async def test_versions_and_compare_and_swap(self):
         first, second = self.mutable(seq=5), self.mutable(seq=6)
-        self.assertEqual(await self.store(first, expected=4), (Verdict.CONFLICT, 0))
-        self.assertEqual(await self.store(first, expected=0), (Verdict.STORED, 0))
+        self.assertEqual(await self.store(first, expected=4), (Verdict.STORED, 0), "a new holder catches up")
         self.assertEqual(await self.store(first), (Verdict.UNCHANGED, 0))
         self.assertEqual(await self.store(second, expected=0), (Verdict.CONFLICT, 5))
         self.assertEqual(await self.store(second, expected=5), (Verdict.STORED, 0))
