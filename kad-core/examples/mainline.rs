@@ -57,11 +57,7 @@ impl Driver {
                     Output::Finished { answers, .. } => return Ok(answers),
                 }
             }
-            let due = self
-                .client
-                .poll_timeout()
-                .ok_or("the client always has a timer")?;
-            let pause = due.since(now(self.start).monotonic);
+            let pause = self.client.poll_timeout().since(now(self.start).monotonic);
             self.socket
                 .set_read_timeout(Some(pause.max(Duration::from_micros(1))))?;
             match self.socket.recv_from(&mut buffer) {

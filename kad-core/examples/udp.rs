@@ -20,6 +20,7 @@ struct Node {
     datagrams: Datagrams<SocketAddr>,
     socket: UdpSocket,
     start: Instant,
+    deadline: kad_core::Instant,
     records: BTreeMap<Slot, Record>,
 }
 
@@ -33,23 +34,23 @@ impl Node {
             datagrams: Datagrams::new(keypair, Codec::new(rules, Scope::Any), random),
             socket: UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?,
             start,
+            deadline: kad_core::Instant::ZERO,
             records: BTreeMap::new(),
         })
     }
 
-    fn ask(&mut self, command: Command<SocketAddr>) -> Result<Outcome<SocketAddr>> {
-        let query = self.core.query(now(self.start), command, &mut self.outbox);
-        self.run(Some(query))
+    fn ask(&mut self, command: Command<SocketAddr>) -> Result<Event<SocketAddr>> {
+        self.core.query(now(self.start), command, &mut self.outbox);
+        self.run()
     }
 
-    /// Serves other nodes until a query has ended, or forever.
-    fn run(&mut self, until: Option<QueryId>) -> Result<Outcome<SocketAddr>> {
+    /// Serves other nodes until a query has ended.
+    fn run(&mut self) -> Result<Event<SocketAddr>> {
         loop {
             while let Some(output) = self.outbox.pop() {
                 match output {
-                    Output::Event(Event::QueryFinished { query, outcome, .. }) if Some(query) == until => {
-                        return Ok(outcome?);
-                    }
+                    Output::Event(event) if event.ended().is_some() => return Ok(event),
+                    Output::Deadline(at) => self.deadline = at,
                     Output::Store { id, op } => {
                         let reply = self.store(op);
                         let input = Input::Store { id, reply };
@@ -72,8 +73,7 @@ impl Node {
     fn receive(&mut self) -> Result<Input<SocketAddr>> {
         let mut datagram = [0; 1 << 16];
         loop {
-            let due = self.core.poll_timeout().ok_or("the core always has a timer")?;
-            let pause = due.since(now(self.start).monotonic);
+            let pause = self.deadline.since(now(self.start).monotonic);
             if pause.is_zero() {
                 return Ok(Input::Timeout);
             }
@@ -129,7 +129,7 @@ pub(crate) fn main() -> Result<()> {
         contacts.push(Contact::new(node.core.local_id(), node.socket.local_addr()?));
         std::thread::spawn(move || {
             node.ask(Command::Bootstrap { contacts: known })?;
-            node.run(None)
+            node.run()
         });
     }
     let (mut writer, mut reader) = (Node::new(8, rules)?, Node::new(9, rules)?);
@@ -142,7 +142,9 @@ pub(crate) fn main() -> Result<()> {
     let key = record.key();
     println!("{:?}", writer.ask(Command::put(record))?);
     match reader.ask(Command::get(key))? {
-        Outcome::Found { records, .. } if !records.is_empty() => println!("{:?}", records[0].value()),
+        Event::Found(Finished {
+            result: Ok(found), ..
+        }) if !found.records.is_empty() => println!("{:?}", found.records[0].value()),
         other => return Err(format!("{other:?}").into()),
     }
     Ok(())

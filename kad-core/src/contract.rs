@@ -8,9 +8,9 @@ use alloc::sync::Arc;
 use core::fmt::{self, Write as _};
 
 use crate::{
-    Address, Command, Config, Contact, Event, Input, Instant, Kademlia, MAX_CLOSER, MAX_REPUBLISHED_REGIONS,
-    NodeId, Now, Outbox, Output, QUERY_TIMEOUT, QueryId, ReplyId, Request, RequestId, StoreId, StoreOp,
-    StoreReply,
+    Address, Command, Config, Contact, Event, Finished, Input, Instant, Kademlia, MAX_CLOSER,
+    MAX_REPUBLISHED_REGIONS, NodeId, Now, Outbox, Output, QUERY_TIMEOUT, QueryId, ReplyId, Request,
+    RequestId, StoreId, StoreOp, StoreReply,
 };
 
 /// The most outputs of one input. A timeout handles at most 64 timers, and each can end one query: that cancels at most
@@ -24,6 +24,7 @@ pub struct Checked<A> {
     config: Arc<Config>,
     checks_driver: bool,
     last: Now,
+    deadline: Instant,
     asked: BTreeMap<RequestId, Contact<A>>,
     owed: BTreeSet<ReplyId>,
     storing: BTreeMap<StoreId, (Instant, StoreOp)>,
@@ -43,6 +44,7 @@ impl<A: Address> Checked<A> {
             config,
             checks_driver: true,
             last: now,
+            deadline: now.monotonic,
             asked: BTreeMap::new(),
             owed: BTreeSet::new(),
             storing: BTreeMap::new(),
@@ -66,10 +68,10 @@ impl<A: Address> Checked<A> {
         &self.machine
     }
 
-    /// As [`Kademlia::poll_timeout`].
+    /// The latest [`Output::Deadline`]; before the first one, the time of [`new`](Self::new).
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        self.machine.poll_timeout()
+    pub const fn deadline(&self) -> Instant {
+        self.deadline
     }
 
     /// A hash of all outputs so far. The same seed and inputs give the same.
@@ -125,9 +127,10 @@ impl<A: Address> Checked<A> {
         self.machine.handle(now, input, out);
         self.check(out, before);
         if is_timeout {
-            let next = self.machine.poll_timeout();
+            let (last, next) = (out.iter().skip(before).last(), self.deadline);
+            assert_eq!(last, Some(&Output::Deadline(next)), "a timeout left no deadline");
             assert!(
-                next.is_none_or(|at| at > now.monotonic),
+                next > now.monotonic || next == Instant::MAX,
                 "a timeout at {now:?} left one at {next:?}"
             );
         }
@@ -154,6 +157,11 @@ impl<A: Address> Checked<A> {
                 Output::Event(Event::ContactAdded(_) | Event::ContactRemoved(_))
             );
         }
+        assert_eq!(
+            self.deadline,
+            self.machine.next_deadline(),
+            "the deadline changed without an output"
+        );
         let table = self.machine.table();
         match is_table_changed {
             true => {
@@ -235,9 +243,7 @@ impl<A: Address> Checked<A> {
                 let before = self.storing.insert(*id, (self.last.monotonic, op.clone()));
                 assert!(before.is_none(), "{id:?} is under way twice");
             }
-            Output::Event(Event::QueryFinished { query, .. }) => {
-                assert!(self.running.remove(query), "{query:?} had ended before");
-            }
+            Output::Deadline(at) => self.deadline = *at,
             // One input can add and remove a contact; the table is compared after all outputs.
             Output::Event(Event::ContactAdded(contact)) => {
                 assert!(self.contacts.insert(contact.id), "{contact:?} was in the table");
@@ -245,7 +251,11 @@ impl<A: Address> Checked<A> {
             Output::Event(Event::ContactRemoved(id)) => {
                 assert!(self.contacts.remove(id), "{id:?} was not in the table");
             }
-            Output::Event(_) => {}
+            Output::Event(event) => {
+                if let Some(Finished { query, .. }) = event.ended() {
+                    assert!(self.running.remove(&query), "{query:?} had ended before");
+                }
+            }
         }
     }
 }

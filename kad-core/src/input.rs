@@ -96,25 +96,25 @@ pub enum Input<A> {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
-    /// The time of [`Kademlia::poll_timeout`](crate::Kademlia::poll_timeout) has come.
+    /// The latest [`Output::Deadline`](crate::Output::Deadline) has come.
     Timeout,
 }
 
 /// A query of the application, for [`Kademlia::query`](crate::Kademlia::query).
 #[derive(Debug, Clone)]
 pub enum Command<A> {
-    /// Finds the k contacts nearest to a key. Ends in [`Outcome::Closest`](crate::Outcome::Closest).
+    /// Finds the k contacts nearest to a key. Ends in [`Event::Closest`](crate::Event::Closest).
     FindNode {
         /// The key.
         target: Key,
     },
     /// Finds a node: looks up its id, and collects its peer record on the way. Ends in
-    /// [`Outcome::Located`](crate::Outcome::Located).
+    /// [`Event::Located`](crate::Event::Located).
     Locate {
         /// The id of the node.
         id: NodeId,
     },
-    /// Reads the records under a key. Ends in [`Outcome::Found`](crate::Outcome::Found).
+    /// Reads the records under a key. Ends in [`Event::Found`](crate::Event::Found).
     FindValue {
         /// The key.
         key: Key,
@@ -123,7 +123,7 @@ pub enum Command<A> {
         /// When the read ends.
         read: Read,
     },
-    /// Stores a record at the k nodes nearest to its key. Ends in [`Outcome::Stored`](crate::Outcome::Stored) once
+    /// Stores a record at the k nodes nearest to its key. Ends in [`Event::Stored`](crate::Event::Stored) once
     /// `enough` of them have acknowledged it. The other requests continue in the background, and
     /// [`Event::Placed`](crate::Event::Placed) has the final result.
     Store {
@@ -138,7 +138,7 @@ pub enum Command<A> {
         enough: usize,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
-    /// [`Outcome::StoredMany`](crate::Outcome::StoredMany) when all requests have ended. Records with the same
+    /// [`Event::StoredMany`](crate::Event::StoredMany) when all requests have ended. Records with the same
     /// [`Kademlia::region_of`](crate::Kademlia::region_of) share a lookup.
     StoreMany {
         /// At most [`MAX_BULK`]; the others are ignored.
@@ -147,18 +147,17 @@ pub enum Command<A> {
         pin: bool,
     },
     /// Joins the network: looks up the node's own id, then fills the buckets. Ends in
-    /// [`Outcome::Bootstrapped`](crate::Outcome::Bootstrapped).
+    /// [`Event::Bootstrapped`](crate::Event::Bootstrapped).
     Bootstrap {
         /// Contacts to ask first, besides those of the table. At most [`MAX_SEEDS`]; the others are ignored.
         contacts: Vec<Contact<A>>,
     },
-    /// Sends one PING. Ends in [`Outcome::Pong`](crate::Outcome::Pong).
+    /// Sends one PING. Ends in [`Event::Pong`](crate::Event::Pong).
     Ping {
         /// The peer.
         contact: Contact<A>,
     },
-    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Outcome::Contacts`](crate::Outcome::Contacts); without a response
-    /// in [`QueryError::Unanswered`](crate::QueryError), `Refused` or `NotAsked`.
+    /// Sends one FIND_NODE to one peer, for crawls. Ends in [`Event::Contacts`](crate::Event::Contacts).
     Ask {
         /// The peer. A node never asks itself.
         contact: Contact<A>,
@@ -166,7 +165,7 @@ pub enum Command<A> {
         target: Key,
     },
     /// Gives the records of this node, which is about to leave, to the next nearest nodes that lack them. Ends in
-    /// [`Outcome::HandedOff`](crate::Outcome::HandedOff). Cancel it when the time is up.
+    /// [`Event::HandedOff`](crate::Event::HandedOff). Cancel it when the time is up.
     HandOff,
 }
 

@@ -47,6 +47,8 @@ pub struct Kademlia<A> {
     /// Operations that the store has not answered yet.
     pending: Slab<Operation<A>>,
     timers: Timers,
+    /// The deadline that the driver has; `None` if it has none, or if that has passed.
+    deadline: Option<Instant>,
     maintenance: Maintenance,
     timeouts: TimeoutEstimator,
     /// When a request that had to wait for the uplink of this node last got through.
@@ -87,6 +89,7 @@ impl<A: Address> Kademlia<A> {
             requests: Slab::new(),
             pending: Slab::new(),
             timers,
+            deadline: None,
             maintenance,
             timeouts: TimeoutEstimator::default(),
             uplink_moved: now.monotonic,
@@ -104,7 +107,7 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    /// Starts a query of the application, and returns the id that names it in [`Event::QueryFinished`]. The query may
+    /// Starts a query of the application, and returns the id that names it in its [`Event`]. The query may
     /// have ended already: `out` has the event then.
     pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
         self.clocks.on_input(self.now, now);
@@ -112,6 +115,7 @@ impl<A: Address> Kademlia<A> {
         let id = QueryId(self.next_query);
         self.next_query += 1;
         self.on_command(now, id, command, out);
+        self.output_deadline(out);
         id
     }
 
@@ -151,14 +155,19 @@ impl<A: Address> Kademlia<A> {
             Input::Role { client_mode } => self.on_role(now, client_mode, out),
             Input::Timeout => self.on_timeout(now, out),
         }
+        self.output_deadline(out);
     }
 
-    /// When the next [`Input::Timeout`] is due. After a timeout at t it is later than t.
-    ///
-    /// It may change after every [`handle`](Self::handle).
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        self.timers.first()
+    fn output_deadline(&mut self, out: &mut Outbox<A>) {
+        let next = self.next_deadline();
+        if self.deadline.replace(next) != Some(next) {
+            out.push(Output::Deadline(next));
+        }
+    }
+
+    /// When the next [`Input::Timeout`] is due.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        self.timers.first().unwrap_or(Instant::MAX)
     }
 
     /// The id of this node.
@@ -232,6 +241,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     fn on_timeout(&mut self, now: Now, out: &mut Outbox<A>) {
+        self.deadline = None;
         for _ in 0..MAX_TIMERS_PER_INPUT {
             let Some(owner) = self.timers.pop_due(now.monotonic) else {
                 return;

@@ -19,8 +19,8 @@
 //! 1. Start queries with [`Kademlia::query`], and pass everything else that happens to [`Kademlia::handle`]. The
 //!    monotonic clock must not go back; the wall clock may jump.
 //! 2. Carry out the outputs in the [`Outbox`] in order.
-//! 3. Set one timer to [`Kademlia::poll_timeout`], which replaces the previous timer. When it fires, pass
-//!    [`Input::Timeout`], after the messages that have arrived before.
+//! 3. Pass [`Input::Timeout`] at the latest [`Output::Deadline`], after the messages that have arrived before. The
+//!    first call outputs the first deadline; an early timeout is harmless.
 //!
 //! Each of these has exactly one answer:
 //!
@@ -29,7 +29,7 @@
 //! | [`Output::Request`] | [`Input::Response`] or [`Input::Failure`], unless [`Output::Cancel`] comes first |
 //! | [`Output::Store`] | [`Input::Store`] |
 //! | [`Input::Request`] | [`Output::Response`], at once or after an [`Input::Store`] |
-//! | [`Kademlia::query`] | [`Event::QueryFinished`], unless [`Input::Cancel`] comes first |
+//! | [`Kademlia::query`] | the [`Event`] that the [`Command`] names, unless [`Input::Cancel`] comes first |
 //!
 //! Late and repeated responses have no effect. The core has a timeout for each request, so a transport needs none. The
 //! transport checks that a response comes from the peer that was asked, and says whether it has proven the id of the
@@ -60,9 +60,9 @@
 //!
 //! let (mut outbox, mut link) = (Outbox::new(), VecDeque::new());
 //! let mut requests = Vec::new(); // The sender and the id of each request; its index is the reply id.
-//! let mut node = 0;
+//! let (mut node, mut deadlines) = (0, [now.monotonic; 2]);
 //! nodes[0].query(now, Command::Bootstrap { contacts: vec![contact(1)] }, &mut outbox);
-//! let outcome = 'run: loop {
+//! let result = 'run: loop {
 //!     while let Some(output) = outbox.pop() {
 //!         match output {
 //!             Output::Request { id, to, request } => {
@@ -76,22 +76,22 @@
 //!                 link.push_back((sender, Input::Response { id, response, rtt: None }));
 //!             }
 //!             Output::Store { id, .. } => link.push_back((node, Input::Store { id, reply: StoreReply::Failed })),
-//!             Output::Event(Event::QueryFinished { outcome, .. }) => break 'run outcome,
+//!             Output::Deadline(at) => deadlines[node as usize] = at,
+//!             Output::Event(Event::Bootstrapped(finished)) => break 'run finished.result,
 //!             Output::Event(_) | Output::Cancel { .. } => {}
 //!         }
 //!     }
 //!     now.monotonic = now.monotonic + Duration::from_millis(1);
 //!     let (to, input) = link.pop_front().unwrap_or_else(|| {
-//!         // No message is on its way: go to the earliest timer.
-//!         let timers = (0..2).filter_map(|node| Some((nodes[node as usize].poll_timeout()?, node)));
-//!         let (at, node) = timers.min().expect("a node always has a timer");
-//!         now.monotonic = now.monotonic.max(at);
+//!         // No message is on its way: go to the earlier deadline.
+//!         let node = u32::from(deadlines[1] < deadlines[0]);
+//!         now.monotonic = now.monotonic.max(deadlines[node as usize]);
 //!         (node, Input::Timeout)
 //!     });
 //!     node = to;
 //!     nodes[node as usize].handle(now, input, &mut outbox);
 //! };
-//! assert_eq!(outcome, Ok(Outcome::Bootstrapped { contacts: 1 }));
+//! assert_eq!(result, Ok(outcome::Bootstrapped { contacts: 1 }));
 //! assert!(nodes[0].table().get(ids[1]).is_some());
 //! ```
 //!
@@ -142,6 +142,7 @@
 //! |---|---|
 //! | [`table`] | the contacts of a node: [`RoutingTable`](table::RoutingTable) |
 //! | [`lookup`] | one iterative lookup: [`Lookup`](lookup::Lookup) |
+//! | [`outcome`] | the results of queries |
 //! | [`record`] | what nodes store, and how it is verified: [`Record`], [`Rules`] |
 //! | [`crypto`] | hashes with domains, keys and signatures |
 //! | [`wire`] | messages as bytes (feature `wire`) |
@@ -168,6 +169,7 @@ mod maintenance;
 mod message;
 mod network;
 mod network_size;
+pub mod outcome;
 mod output;
 mod peers;
 mod ping_schedule;
@@ -183,6 +185,7 @@ pub mod summary;
 pub mod table;
 mod time;
 mod timers;
+mod token_bucket;
 #[cfg(feature = "wire")]
 pub mod wire;
 mod write_limits;
@@ -203,9 +206,8 @@ pub use self::message::{
 };
 pub use self::network::{NetworkId, Parameters};
 pub use self::network_size::NetworkSize;
-pub use self::output::{
-    Due, Event, Holder, Outbox, Outcome, Output, Placement, QueryError, QueryStats, StoreOp,
-};
+pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
+pub use self::output::{Due, Event, Outbox, Outcome, Output, StoreOp};
 pub use self::record::{
     Announcement, Content, Kind, MAX_RECORD, MAX_SALT, MAX_VALUE, MutableVersion, RawRecord, Record,
     RecordError, ReplicaClass, Rules, Slot, Verdict,
@@ -215,3 +217,4 @@ pub use self::source::Source;
 pub use self::stats::{Refused, Stats};
 pub use self::summary::{Difference, Fingerprint, Prefix, Segment};
 pub use self::time::{Duration, Instant, Now, UnixTime};
+pub use self::token_bucket::TokenBucket;

@@ -3,10 +3,11 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::record::{Record, Verdict};
+use crate::outcome::{self, Finished};
+use crate::record::Record;
 use crate::{
-    Contact, Duration, FindValue, Fingerprint, NodeId, Prefix, QueryId, ReplyId, Request, RequestId,
-    Response, Segment, Slot, Source, StoreEntry, StoreId, UnixTime,
+    Contact, FindValue, Fingerprint, Instant, NodeId, Prefix, ReplyId, Request, RequestId, Response, Segment,
+    Slot, Source, StoreEntry, StoreId, UnixTime,
 };
 
 /// Something that the driver has to do, or an event for the application.
@@ -43,6 +44,9 @@ pub enum Output<A> {
     },
     /// An event for the application.
     Event(Event<A>),
+    /// Pass [`Input::Timeout`](crate::Input::Timeout) at this time, which replaces the previous deadline. It is the last
+    /// output of each call that changes the deadline. After a timeout at t it is later than t.
+    Deadline(Instant),
 }
 
 /// An operation on the store.
@@ -128,15 +132,24 @@ pub struct Due {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event<A> {
-    /// A query has ended. Each query ends exactly once, unless it is cancelled.
-    QueryFinished {
-        /// The query.
-        query: QueryId,
-        /// Its result.
-        outcome: Result<Outcome<A>, QueryError>,
-        /// Its cost.
-        effort: QueryStats,
-    },
+    /// A [`Command::FindNode`](crate::Command::FindNode) has ended.
+    Closest(Finished<outcome::Closest<A>>),
+    /// A [`Command::Locate`](crate::Command::Locate) has ended.
+    Located(Finished<outcome::Located<A>>),
+    /// A [`Command::FindValue`](crate::Command::FindValue) has ended.
+    Found(Finished<outcome::Found<A>>),
+    /// A [`Command::Store`](crate::Command::Store) has ended.
+    Stored(Finished<outcome::Stored<A>>),
+    /// A [`Command::StoreMany`](crate::Command::StoreMany) has ended.
+    StoredMany(Finished<outcome::StoredMany<A>>),
+    /// A [`Command::Bootstrap`](crate::Command::Bootstrap) has ended.
+    Bootstrapped(Finished<outcome::Bootstrapped>),
+    /// A [`Command::Ping`](crate::Command::Ping) has ended.
+    Pong(Finished<outcome::Pong<A>>),
+    /// A [`Command::Ask`](crate::Command::Ask) has ended.
+    Contacts(Finished<outcome::Contacts<A>>),
+    /// A [`Command::HandOff`](crate::Command::HandOff) has ended.
+    HandedOff(Finished<outcome::HandedOff>),
     /// The nearest nodes have answered, so the node can find others and be found. Its far buckets may still be filling.
     Joined {
         /// Contacts in the table.
@@ -160,15 +173,9 @@ pub enum Event<A> {
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// The requests that a [`Command::Store`](crate::Command::Store) left in the background have ended.
-    Placed {
-        /// The query, which ended earlier.
-        query: QueryId,
-        /// The final result: an [`Outcome::Stored`].
-        outcome: Outcome<A>,
-        /// The total cost.
-        effort: QueryStats,
-    },
+    /// The requests that continued after [`Stored`](Self::Stored) have ended. This has the final result and the total
+    /// cost.
+    Placed(Finished<outcome::Stored<A>>),
     /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
     /// Emitted once until [`ClockRight`](Self::ClockRight).
     ClockOff {
@@ -181,149 +188,53 @@ pub enum Event<A> {
     RepublishDue(Record),
 }
 
-/// The result of a query that has not failed, with a variant for each command.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Outcome<A> {
-    /// To [`Command::FindNode`](crate::Command::FindNode): the nearest nodes that answered, nearest
-    /// first.
-    Closest(Vec<Contact<A>>),
-    /// To [`Command::Locate`](crate::Command::Locate).
-    Located {
-        /// The nearest nodes that answered, nearest first. The node itself comes first if it is in server mode.
-        closest: Vec<Contact<A>>,
-        /// The newest version of its peer record that this node and those asked have. It may be a deletion.
-        peer_record: Option<Record>,
-    },
-    /// To [`Command::FindValue`](crate::Command::FindValue).
-    Found {
-        /// At most one record, except for providers; none for [`Read::Census`](crate::Read::Census).
-        records: Vec<Record>,
-        /// The nodes that reported a replica.
-        holders: Vec<Holder<A>>,
-    },
-    /// To [`Command::Store`](crate::Command::Store).
-    Stored {
-        /// The nodes that acknowledged the record.
-        holders: Vec<Contact<A>>,
-        /// Whether this node is one of the nearest, and stores a replica itself.
-        local: bool,
-        /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has
-        /// not answered yet.
-        pinned: Option<Verdict>,
-        /// The nodes that refused the record, and the reasons.
-        refused: Vec<(Contact<A>, Verdict)>,
-    },
-    /// To [`Command::StoreMany`](crate::Command::StoreMany): one for each record, in order.
-    StoredMany {
-        /// The result for each record.
-        placements: Vec<Placement<A>>,
-    },
-    /// To [`Command::Bootstrap`](crate::Command::Bootstrap).
-    Bootstrapped {
-        /// Contacts in the table.
-        contacts: usize,
-    },
-    /// To [`Command::Ping`](crate::Command::Ping).
-    Pong {
-        /// The wall clock of the peer.
-        unix: UnixTime,
-        /// The address of this node as the peer observes it.
-        observed: A,
-        /// The time until the response, including that to connect.
-        took: Duration,
-    },
-    /// To [`Command::Ask`](crate::Command::Ask).
-    Contacts {
-        /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::MAX_CLOSER).
-        closer: Vec<Contact<A>>,
-        /// The round-trip time from the driver, which excludes that to connect; without one, the time since the
-        /// request.
-        took: Duration,
-    },
-    /// To [`Command::HandOff`](crate::Command::HandOff).
-    HandedOff {
-        /// Records that other nodes lacked and now have.
-        records: u64,
-    },
+/// A type of [`outcome`], for code that runs any command and takes its result with [`Event::finished`].
+pub trait Outcome<A>: Sized {
+    /// The query that this event ends, if its result has this type.
+    fn of(event: Event<A>) -> Option<Finished<Self>>;
 }
 
-/// The result of storing one of many records.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placement<A> {
-    /// The nodes that acknowledged the record.
-    pub holders: Vec<Contact<A>>,
-    /// Whether this node is one of the nearest, and stores a replica itself.
-    pub local: bool,
-    /// The verdict of this node's store on the copy that this node keeps; `None` if it keeps none, or the store has not
-    /// answered yet.
-    pub pinned: Option<Verdict>,
-    /// The nodes that refused the record, and the reasons.
-    pub refused: Vec<(Contact<A>, Verdict)>,
-    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
-    /// nodes look like a Sybil cluster, or the query ran out of time.
-    pub alone: bool,
+/// Connects the events that end queries with the types of their results.
+macro_rules! outcomes {
+    ($($event:ident: $outcome:ty),*) => {
+        $(impl<A> Outcome<A> for $outcome {
+            fn of(event: Event<A>) -> Option<Finished<Self>> {
+                match event {
+                    Event::$event(finished) => Some(finished),
+                    _ => None,
+                }
+            }
+        })*
+
+        impl<A> Event<A> {
+            /// The query that this event ends, of whichever kind, without its outcome.
+            #[must_use]
+            pub fn ended(&self) -> Option<Finished<()>> {
+                match self {
+                    $(Self::$event(ended) => Some(ended.with(ended.result.as_ref().map(drop).map_err(|error| *error))),)*
+                    _ => None,
+                }
+            }
+
+            /// The query that this event ends, if its outcome is a `T`.
+            #[must_use]
+            pub fn finished<T: Outcome<A>>(self) -> Option<Finished<T>> {
+                T::of(self)
+            }
+        }
+    };
 }
 
-/// A node that reported a replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holder<A> {
-    /// The node; `None` if it is this one.
-    pub contact: Option<Contact<A>>,
-    /// The version it holds.
-    pub seq: u64,
-    /// The digest of its replica.
-    pub digest: [u8; 32],
-}
-
-/// Why a query failed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum QueryError {
-    /// The routing table is empty.
-    NoContacts,
-    /// [`Config::max_queries`](crate::Config::max_queries) queries are running.
-    TooMany,
-    /// No peer answered.
-    Unanswered,
-    /// The peer answered, but refused the request or sent an invalid response.
-    Refused,
-    /// The request was not sent: dial limits of the peer's address group are reached, the transport of this node
-    /// failed, or the contact is this node. It says nothing about the peer.
-    NotAsked,
-}
-
-impl core::fmt::Display for QueryError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str(match self {
-            Self::NoContacts => "this node knows no other node",
-            Self::TooMany => "too many queries are under way",
-            Self::Unanswered => "no node answered",
-            Self::Refused => "the node is there and refused",
-            Self::NotAsked => "the node was not asked; try again later",
-        })
-    }
-}
-
-impl core::error::Error for QueryError {}
-
-/// The cost of a query.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct QueryStats {
-    /// Requests sent.
-    pub requests: u32,
-    /// Requests that failed.
-    pub failures: u32,
-    /// From the start to the end of the query.
-    pub took: Duration,
-    /// From the start of the query to the response of the nearest node. The lookup continues after that, until it knows
-    /// that no node is nearer. Zero without a response or a lookup.
-    pub nearest_after: Duration,
-    /// Hops to the nearest node that answered, or to the holder that ended a read: 1 for a contact of this node's
-    /// table, 0 without a response.
-    pub hops: u8,
-    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).
-    pub timed_out: bool,
+outcomes! {
+    Closest: outcome::Closest<A>,
+    Located: outcome::Located<A>,
+    Found: outcome::Found<A>,
+    Stored: outcome::Stored<A>,
+    StoredMany: outcome::StoredMany<A>,
+    Bootstrapped: outcome::Bootstrapped,
+    Pong: outcome::Pong<A>,
+    Contacts: outcome::Contacts<A>,
+    HandedOff: outcome::HandedOff
 }
 
 /// A queue of outputs. The caller owns it, so that any number of nodes can share one.

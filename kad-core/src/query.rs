@@ -33,8 +33,8 @@ pub(crate) use self::store::{StoreReason, StoreTask};
 use crate::lookup::{Lookup, Namers};
 use crate::slab::Handle;
 use crate::{
-    Address, Contact, Duration, FindValue, Instant, Key, MAX_CLOSER, NodeId, Outcome, QueryError, QueryId,
-    QueryStats, Request, Response, StoreEntry, StoreOp, StoreReply,
+    Address, Contact, Duration, Event, FindValue, Finished, Instant, Key, MAX_CLOSER, NodeId, QueryError,
+    QueryId, QueryStats, Request, Response, StoreEntry, StoreOp, StoreReply,
 };
 
 /// A query that has not ended.
@@ -125,8 +125,10 @@ pub(crate) trait QueryTask<A: Address> {
         None
     }
 
-    /// The result so far; `None` if no peer has contributed to it. `contacts`: how many the routing table has.
-    fn outcome(&self, lookup: Option<&Lookup<A>>, contacts: usize, took: Duration) -> Option<Outcome<A>>;
+    /// The event with the result so far; `None` for queries that only the node itself starts.
+    fn event(&self, _lookup: Option<&Lookup<A>>, _end: &QueryEnd) -> Option<Event<A>> {
+        None
+    }
 }
 
 impl<A: Address> Task<A> {
@@ -153,6 +155,28 @@ impl<A: Address> Task<A> {
             Self::Single(task) => task,
             Self::AntiEntropy(task) => task,
             Self::TakeOffer(task) => task,
+        }
+    }
+}
+
+/// What all kinds of queries report at their end.
+#[derive(Debug)]
+pub(crate) struct QueryEnd {
+    query: QueryId,
+    stats: QueryStats,
+    /// Contacts in the routing table.
+    contacts: usize,
+    /// The error if there is no result.
+    error: QueryError,
+}
+
+impl QueryEnd {
+    /// `outcome` is `None` if no peer has contributed to the result.
+    fn with<T>(&self, outcome: Option<T>) -> Finished<T> {
+        Finished {
+            query: self.query,
+            result: outcome.ok_or(self.error),
+            stats: self.stats,
         }
     }
 }
@@ -348,7 +372,7 @@ impl<A: Address> Query<A> {
     }
 
     /// What it took until now.
-    pub(crate) fn effort(&self, now: Instant) -> QueryStats {
+    fn effort(&self, now: Instant) -> QueryStats {
         QueryStats {
             took: now.since(self.started),
             hops: self.hops(),
@@ -366,15 +390,19 @@ impl<A: Address> Query<A> {
         self.task.as_dyn().region()
     }
 
-    /// The result, with everything that is known by now.
-    pub(crate) fn outcome(&self, contacts: usize, now: Instant) -> Result<Outcome<A>, QueryError> {
-        let took = now.since(self.started);
-        let outcome = self.task.as_dyn().outcome(self.lookup.as_ref(), contacts, took);
-        outcome.ok_or(match (&self.task, self.effort.requests) {
-            (Task::Single(task), _) => task.error,
-            (_, 0) => QueryError::NoContacts,
-            (_, _) => QueryError::Unanswered,
-        })
+    /// The event for the application, with everything that is known by now. `contacts`: how many the routing table has.
+    pub(crate) fn event(&self, contacts: usize, now: Instant) -> Option<Event<A>> {
+        let end = QueryEnd {
+            query: self.id?,
+            stats: self.effort(now),
+            contacts,
+            error: match (&self.task, self.effort.requests) {
+                (Task::Single(task), _) => task.error,
+                (_, 0) => QueryError::NoContacts,
+                (_, _) => QueryError::Unanswered,
+            },
+        };
+        self.task.as_dyn().event(self.lookup.as_ref(), &end)
     }
 }
 

@@ -1,21 +1,20 @@
 //! A rate limit for new versions of each record.
 //!
-//! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket for each record,
-//! stored as the instant at which it is full again (the generic cell rate algorithm of ATM), allows a burst of versions
-//! and then one per interval. Only versions that were stored count: another peer could otherwise use up the tokens of a
-//! record by sending known versions.
+//! Each version costs a write and a flush, and an owner can sign any number of them. A token bucket for each record
+//! allows a burst of versions and then one per interval. Only versions that were stored count: another peer could
+//! otherwise use up the tokens of a record by sending known versions.
 
 use alloc::collections::BTreeMap;
 
-use crate::{Duration, Instant, Slot};
+use crate::{Duration, Instant, Slot, TokenBucket};
 
 /// Records whose buckets are not full: those written within the last seconds. Beyond, the one whose bucket is full
 /// first is dropped. To evade its limit, a writer has to write a thousand other records.
 const MAX_LIMITED_RECORDS: usize = 1024;
 
-/// When the token bucket of each record is full again.
+/// The token buckets of records.
 #[derive(Debug)]
-pub(crate) struct WriteLimits(BTreeMap<Slot, Instant>);
+pub(crate) struct WriteLimits(BTreeMap<Slot, TokenBucket>);
 
 impl WriteLimits {
     pub(crate) const fn new() -> Self {
@@ -25,19 +24,9 @@ impl WriteLimits {
     /// The number of versions that may be stored now: one more per `every`, up to `burst`. Zero for `every` is no
     /// limit.
     pub(crate) fn room(&self, slot: &Slot, now: Instant, burst: usize, every: Duration) -> usize {
-        let missing = self.0.get(slot).map_or(Duration::ZERO, |full| full.since(now));
-        let Some(tokens) = missing
-            .as_micros()
-            .div_ceil(every.as_micros().max(1))
-            .try_into()
-            .ok()
-        else {
-            return 0;
-        };
-        match every {
-            Duration::ZERO => usize::MAX,
-            _ => burst.saturating_sub(tokens),
-        }
+        let full = TokenBucket::new(burst as u64, 1, every);
+        let available = self.0.get(slot).unwrap_or(&full).available(now);
+        available.try_into().unwrap_or(usize::MAX)
     }
 
     /// A version was stored. Concurrent writes may exceed the limit; then the record waits for longer, by a second
@@ -47,19 +36,18 @@ impl WriteLimits {
             return;
         }
         if self.0.len() >= MAX_LIMITED_RECORDS && !self.0.contains_key(&slot) {
-            self.0.retain(|_, full| *full > now);
+            self.0.retain(|_, bucket| bucket.full_at() > now);
             if self.0.len() >= MAX_LIMITED_RECORDS {
                 let first = self
                     .0
                     .iter()
-                    .min_by_key(|(_, full)| **full)
+                    .min_by_key(|(_, bucket)| bucket.full_at())
                     .map(|(&slot, _)| slot);
                 first.map(|slot| self.0.remove(&slot));
             }
         }
-        let full = self.0.entry(slot).or_insert(now);
-        let most = every.saturating_mul(u32::try_from(burst).unwrap_or(u32::MAX).saturating_mul(2));
-        *full = ((*full).max(now) + every).min(now + most.max(every));
+        let full = TokenBucket::new(burst as u64, 1, every);
+        self.0.entry(slot).or_insert(full).take(now, 1);
     }
 }
 
@@ -121,9 +109,12 @@ mod tests {
         assert_eq!(write_limits.room(&slot(1), at(16_000), 16, SECOND), 0);
         assert_eq!(write_limits.room(&slot(1), at(17_000), 16, SECOND), 1);
         assert_eq!(write_limits.room(&slot(1), at(32_000), 16, SECOND), 16);
-        for burst in [0, 1, usize::MAX] {
-            write_limits.note(slot(2), at(0), burst, Duration::MAX);
-            assert_eq!(write_limits.room(&slot(2), at(0), 1, Duration::MAX), 0);
+        for (n, burst) in [(2, 0), (3, 1), (4, usize::MAX)] {
+            write_limits.note(slot(n), at(0), burst, Duration::MAX);
+            assert_eq!(
+                write_limits.room(&slot(n), at(0), burst, Duration::MAX),
+                burst.saturating_sub(1)
+            );
         }
     }
 

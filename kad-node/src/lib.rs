@@ -102,14 +102,14 @@ pub use self::storage::policy::{Refusal, Validator};
 
 // Types of the other crates in signatures of this one.
 pub use kad_core::{
-    Config, Contact, Event, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey, QueryError,
-    QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats, UnixTime,
+    Config, Contact, Event, Finished, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey,
+    QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats, UnixTime,
 };
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
-    BindError, Connection, ConnectionError, ListenError, Listener, NetworkSecret, PathKind, PathReport,
-    Protocol, QuicAddress, QuicLimits, Stream,
+    BindError, Connection, ConnectionError, ListenError, Listener, NetworkSecret, PathKind,
+    PathReport, Protocol, QuicAddress, QuicLimits, Stream,
 };
 pub use kad_net::wire::Scope;
 pub use kad_net::{Transport, TransportStats, WireAddress};

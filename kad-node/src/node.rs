@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Outcome, Rejection, Rules, Stats};
+use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Rejection, Rules, Stats, outcome};
 use kad_net::nat::reachability::Role;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
@@ -303,10 +303,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered.
     pub async fn closest(&self, target: Key) -> Result<Closest<A>, NodeError> {
-        match self.inner.engine.ask(Command::FindNode { target }).await? {
-            (Outcome::Closest(contacts), effort) => Ok(Closest { contacts, effort }),
-            _ => Err(NodeError::Stopped),
-        }
+        let (outcome::Closest(contacts), effort) =
+            self.inner.engine.ask(Command::FindNode { target }).await?;
+        Ok(Closest { contacts, effort })
     }
 
     /// Pings a node. The answer has its clock and the address from which it sees this node.
@@ -314,10 +313,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Query`] if it does not answer.
     pub async fn ping(&self, contact: Contact<A>) -> Result<Pong<A>, NodeError> {
-        match self.inner.engine.ask(Command::Ping { contact }).await?.0 {
-            Outcome::Pong { unix, observed, took } => Ok(Pong { unix, observed, took }),
-            _ => Err(NodeError::Stopped),
-        }
+        Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
     }
 
     /// The reason why a node accepts no records now, or `None` if it does. [`Rejection::Busy`] means that its disk is
@@ -338,7 +334,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
     /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group kept this node from asking.
     pub async fn ask(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
-        PeerContacts::of(self.inner.engine.ask(Command::Ask { contact, target }).await?.0)
+        let (answer, _) = self.inner.engine.ask(Command::Ask { contact, target }).await?;
+        Ok(PeerContacts::of(answer))
     }
 
     /// Events from now on. A receiver that falls more than 1024 events behind misses the oldest ones, and gets their
@@ -390,10 +387,10 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are running.
     pub async fn hand_off(&self, within: Duration) -> Result<Option<u64>, NodeError> {
         match tokio::time::timeout(within, self.inner.engine.ask(Command::HandOff)).await {
-            Ok(outcome) => match outcome?.0 {
-                Outcome::HandedOff { records } => Ok(Some(records)),
-                _ => Err(NodeError::Stopped),
-            },
+            Ok(ended) => {
+                let (outcome::HandedOff { records }, _) = ended?;
+                Ok(Some(records))
+            }
             Err(_) => Ok(None),
         }
     }

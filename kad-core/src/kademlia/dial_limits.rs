@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Command, Config, Duration, Event, Input, Instant, Key, NodeId, Outbox, Outcome, Output, QueryId,
+        Command, Config, Duration, Event, Finished, Input, Instant, Key, NodeId, Outbox, Output, QueryId,
         Request, RequestId, Response,
     };
 
@@ -216,7 +216,7 @@ mod tests {
             rtt: None,
         };
         machine.handle(now(1001), answer, &mut out);
-        let over = |output: &Output<_>| matches!(output, Output::Event(Event::QueryFinished { query, .. }) if *query == lookup);
+        let over = |output: &Output<_>| matches!(output, Output::Event(event) if event.ended().is_some_and(|ended| ended.query == lookup));
         assert!(out.iter().any(over), "a lookup that may ask nobody ends");
         assert_eq!(dialled(&mut out), []);
     }
@@ -373,17 +373,15 @@ mod tests {
                         let rtt = None;
                         coming.insert((at.monotonic + takes, id), Input::Response { id, response, rtt });
                     }
-                    Output::Event(Event::QueryFinished { query, outcome, .. }) if query != QueryId(0) => {
-                        let Ok(Outcome::Closest(closest)) = outcome else {
-                            panic!("{outcome:?}")
-                        };
+                    Output::Event(Event::Closest(Finished { query, result, .. })) if query != QueryId(0) => {
+                        let closest = result.expect("some node has answered").0;
                         assert!(closest.len() >= 20, "{} nodes, {query:?}", closest.len());
                         ended += 1;
                     }
                     _ => {}
                 }
             }
-            let timer = machine.poll_timeout().expect("there is always upkeep");
+            let timer = machine.next_deadline();
             let input = match coming.first_entry().filter(|answer| answer.key().0 <= timer) {
                 Some(answer) => {
                     at.monotonic = answer.key().0;

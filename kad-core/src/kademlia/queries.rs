@@ -16,8 +16,9 @@ use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{
-    Address, Command, Contact, Duration, Event, FindValue, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId, Now,
-    Outbox, Output, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp, Want,
+    Address, Command, Contact, Duration, Event, FindValue, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId,
+    Now, Outbox, Output, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp,
+    Want,
 };
 
 /// How often a query that moves many records checks for slow peers.
@@ -35,13 +36,7 @@ impl<A: Address> Kademlia<A> {
             .count()
             >= self.config.max_queries
         {
-            let outcome = Err(QueryError::TooMany);
-            out.push(Output::Event(Event::QueryFinished {
-                query: id,
-                outcome,
-                effort: QueryStats::default(),
-            }));
-            return;
+            return out.push(Output::Event(too_many(id, &command)));
         }
         let (task, lookup) = match command {
             Command::FindNode { target } => (
@@ -413,22 +408,12 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         self.after_end(now, &query, out);
-        let Some(id) = query.id else { return };
-        let outcome = query.outcome(self.table.len(), now.monotonic);
-        let effort = query.effort(now.monotonic);
-        match (query.released, outcome) {
-            (false, outcome) => out.push(Output::Event(Event::QueryFinished {
-                query: id,
-                outcome,
-                effort,
-            })),
-            (true, Ok(outcome)) => out.push(Output::Event(Event::Placed {
-                query: id,
-                outcome,
-                effort,
-            })),
-            // Some peers had stored the record before.
-            (true, Err(_)) => {}
+        match (query.released, query.event(self.table.len(), now.monotonic)) {
+            (false, Some(event)) => out.push(Output::Event(event)),
+            (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
+                out.push(Output::Event(Event::Placed(finished)));
+            }
+            _ => {}
         }
     }
 
@@ -439,22 +424,14 @@ impl<A: Address> Kademlia<A> {
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        let (Some(id), false) = (query.id, query.released) else {
-            return;
-        };
-        if !query.has_enough() {
+        if query.released || !query.has_enough() {
             return;
         }
+        let Some(event) = query.event(contacts, now.monotonic) else {
+            return;
+        };
         query.released = true;
-        let (outcome, effort) = (
-            query.outcome(contacts, now.monotonic),
-            query.effort(now.monotonic),
-        );
-        out.push(Output::Event(Event::QueryFinished {
-            query: id,
-            outcome,
-            effort,
-        }));
+        out.push(Output::Event(event));
         if self.queries.len() > self.config.max_queries.saturating_mul(2) {
             self.finish(now, handle, out);
         }
@@ -510,6 +487,25 @@ impl<A: Address> Kademlia<A> {
     }
 }
 
+/// The event of a command that is refused because too many queries are running.
+fn too_many<A>(query: QueryId, command: &Command<A>) -> Event<A> {
+    fn refused<T>(query: QueryId) -> Finished<T> {
+        let (result, stats) = (Err(QueryError::TooMany), QueryStats::default());
+        Finished { query, result, stats }
+    }
+    match command {
+        Command::FindNode { .. } => Event::Closest(refused(query)),
+        Command::Locate { .. } => Event::Located(refused(query)),
+        Command::FindValue { .. } => Event::Found(refused(query)),
+        Command::Store { .. } => Event::Stored(refused(query)),
+        Command::StoreMany { .. } => Event::StoredMany(refused(query)),
+        Command::Bootstrap { .. } => Event::Bootstrapped(refused(query)),
+        Command::Ping { .. } => Event::Pong(refused(query)),
+        Command::Ask { .. } => Event::Contacts(refused(query)),
+        Command::HandOff => Event::HandedOff(refused(query)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::sync::Arc;
@@ -532,10 +528,11 @@ mod tests {
             while let Some(output) = out.pop() {
                 match output {
                     Output::Request { .. } => sent += 1,
-                    Output::Event(Event::QueryFinished { outcome, .. }) => {
-                        assert!(matches!(outcome, Err(QueryError::NotAsked)), "{outcome:?}");
+                    Output::Event(Event::Pong(finished)) => {
+                        assert_eq!(finished.result, Err(QueryError::NotAsked));
                         not_asked += 1;
                     }
+                    Output::Deadline(_) => {}
                     other => panic!("{other:?}"),
                 }
             }

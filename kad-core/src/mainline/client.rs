@@ -9,8 +9,8 @@ use super::item::Item;
 use super::krpc::{Query, Response, TransactionId};
 use crate::wire::Scope;
 use crate::{
-    Address as _, Command, Config, Contact, Duration, Event, Failure, Input, Instant, Kademlia, Key, Now,
-    Outbox, Parameters, QueryId, Request, RequestId, StoreReply,
+    Address as _, Command, Config, Contact, Duration, Failure, Input, Instant, Kademlia, Key, Now, Outbox,
+    Parameters, QueryId, Request, RequestId, StoreReply, TokenBucket,
 };
 
 /// Nodes that store an announcement or an item (K of BEP 5).
@@ -29,7 +29,7 @@ const MAX_ANSWERS: usize = 32;
 const MAX_LOOKUP_QUERIES: usize = 200;
 
 /// Datagrams that may be sent at once. After that, one may be sent each [`SEND_INTERVAL`].
-const MAX_BURST: u32 = 500;
+const MAX_BURST: u64 = 500;
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries outside of lookups are sent again after this time, and end after twice this time.
@@ -98,8 +98,8 @@ pub struct Client {
     outputs: VecDeque<Output>,
     /// Counts operations and transactions.
     counter: u64,
-    /// When all datagrams so far would have been sent at the steady rate (generic cell rate algorithm).
-    paid_until: Instant,
+    /// One token for each datagram.
+    send_limit: TokenBucket,
 }
 
 #[derive(Debug, Default)]
@@ -155,7 +155,7 @@ impl Client {
             transactions: BTreeMap::new(),
             outputs: VecDeque::new(),
             counter: 0,
-            paid_until: now.monotonic,
+            send_limit: TokenBucket::new(MAX_BURST, 1, SEND_INTERVAL),
         }
     }
 
@@ -259,9 +259,9 @@ impl Client {
 
     /// When [`handle_timeout`](Self::handle_timeout) is due. It may change with every call.
     #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
+    pub fn poll_timeout(&self) -> Instant {
         let transactions = self.transactions.values().filter_map(Transaction::due);
-        transactions.chain(self.core.poll_timeout()).min()
+        transactions.fold(self.core.next_deadline(), Instant::min)
     }
 
     /// Removes the next output.
@@ -320,12 +320,13 @@ impl Client {
                     self.core
                         .handle(now, Input::Store { id, reply }, &mut self.outbox);
                 }
-                crate::Output::Event(Event::QueryFinished { query, .. }) => {
+                crate::Output::Event(event) => {
+                    let ended = event.ended().map(|ended| ended.query);
                     for operation in self.operations.values_mut() {
-                        operation.queries.retain(|running| *running != query);
+                        operation.queries.retain(|running| Some(*running) != ended);
                     }
                 }
-                crate::Output::Event(_) | crate::Output::Response { .. } => {}
+                crate::Output::Deadline(_) | crate::Output::Response { .. } => {}
             }
         }
         let has_contacts = self.contacts().nth(ENOUGH_CONTACTS - 1).is_some();
@@ -400,11 +401,11 @@ impl Client {
     }
 
     fn transmit(&mut self, now: Now, id: TransactionId, transaction: Transaction) -> bool {
-        let (to, paid_until) = (transaction.to, self.paid_until.max(now.monotonic) + SEND_INTERVAL);
-        if !self.scope.admits(to) || paid_until.since(now.monotonic) > MAX_BURST * SEND_INTERVAL {
+        let to = transaction.to;
+        if !self.scope.admits(to) || self.send_limit.available(now.monotonic) == 0 {
             return false;
         }
-        self.paid_until = paid_until;
+        self.send_limit.take(now.monotonic, 1);
         let datagram = transaction.query.encode(id, self.id);
         self.outputs.push_back(Output::Send { to, datagram });
         self.transactions.insert(id, transaction);

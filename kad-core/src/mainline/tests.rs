@@ -185,7 +185,7 @@ impl Dht {
                     Output::Finished { .. } => {}
                 }
             }
-            let due = self.client.poll_timeout().unwrap();
+            let due = self.client.poll_timeout();
             if let Some((at, from, datagram)) = self.arriving.pop_front_if(|(at, ..)| *at <= due) {
                 self.now.monotonic = at;
                 self.client.handle_datagram(self.now, from, &datagram);

@@ -16,13 +16,13 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::summary::{MAX_COMPARED, MAX_LISTED};
 use crate::{
-    Address, Contact, Difference, Duration, Fingerprint, Instant, NodeId, Outcome, Record, Request, Response,
-    Segment, StoreEntry, StoreOp, StoreReply, Verdict,
+    Address, Contact, Difference, Duration, Event, Fingerprint, Instant, NodeId, Record, Request, Response,
+    Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,
 };
 
 /// Parts that wait to be compared; further ones are compared next time. A peer may claim that all parts differ.
@@ -457,8 +457,9 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         };
     }
 
-    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
-        Some(Outcome::HandedOff { records: self.moved })
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let outcome = outcome::HandedOff { records: self.moved };
+        Some(Event::HandedOff(end.with(Some(outcome))))
     }
 }
 

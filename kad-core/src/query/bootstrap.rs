@@ -1,8 +1,8 @@
 //! Joining: a lookup of this node's id, then lookups that fill the buckets, from the far half of the key space inwards.
 
-use super::{QueryAction, QueryTask};
+use super::{QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
-use crate::{Address, Duration, Outcome};
+use crate::{Address, Event, outcome};
 
 #[derive(Debug, Default)]
 pub(crate) struct Bootstrap {
@@ -55,7 +55,9 @@ impl<A: Address> QueryTask<A> for Bootstrap {
         }
     }
 
-    fn outcome(&self, _: Option<&Lookup<A>>, contacts: usize, _: Duration) -> Option<Outcome<A>> {
-        (contacts > 0).then_some(Outcome::Bootstrapped { contacts })
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let contacts = end.contacts;
+        let outcome = (contacts > 0).then_some(outcome::Bootstrapped { contacts });
+        Some(Event::Bootstrapped(end.with(outcome)))
     }
 }

@@ -2,10 +2,12 @@
 
 use core::cmp::Ordering;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::{Address, Contact, Duration, Found, Key, Kind, Outcome, Request, Response, StoreReply, Want};
+use crate::{
+    Address, Contact, Duration, Event, Found, Key, Kind, Request, Response, StoreReply, Want, outcome,
+};
 
 /// A lookup of contacts, and of the peer record of the target if that is wanted.
 #[derive(Debug)]
@@ -148,18 +150,17 @@ impl<A: Address> QueryTask<A> for FindNode {
         }
     }
 
-    fn outcome(&self, lookup: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
-        let closest: alloc::vec::Vec<_> = lookup?.results().collect();
-        match &self.peer_record {
-            Some(PeerRecordSearch { peer_record, .. }) if !closest.is_empty() || peer_record.is_some() => {
-                Some(Outcome::Located {
-                    closest,
-                    peer_record: peer_record.clone(),
-                })
+    fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let closest: alloc::vec::Vec<_> = lookup.into_iter().flat_map(Lookup::results).collect();
+        let has_answer = !closest.is_empty();
+        Some(match &self.peer_record {
+            None => Event::Closest(end.with(has_answer.then_some(outcome::Closest(closest)))),
+            Some(search) => {
+                let peer_record = search.peer_record.clone();
+                let has_answer = has_answer || peer_record.is_some();
+                Event::Located(end.with(has_answer.then_some(outcome::Located { closest, peer_record })))
             }
-            None if !closest.is_empty() => Some(Outcome::Closest(closest)),
-            _ => None,
-        }
+        })
     }
 }
 

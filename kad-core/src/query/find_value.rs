@@ -4,12 +4,12 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryTask, Region};
+use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask, Region};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::{
-    Address, Contact, Duration, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Outcome, Read, Request,
-    Response, Source, StoreReply, Want,
+    Address, Contact, Duration, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request,
+    Response, Source, StoreReply, Want, outcome,
 };
 
 /// The most holders that a read remembers; a census of the k nearest and of those that were asked on the way fits.
@@ -349,14 +349,16 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         Some(&self.region)
     }
 
-    fn outcome(&self, lookup: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+    fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let is_withdrawn = |record: &Record| self.ask.kind == Kind::Provider && record.is_tombstone();
-        let has_answer = !self.holders.is_empty() || lookup?.results().next().is_some();
+        let has_answer =
+            !self.holders.is_empty() || lookup.is_some_and(|lookup| lookup.results().next().is_some());
         let records = self.records.iter().filter(|record| !is_withdrawn(record));
-        has_answer.then(|| Outcome::Found {
+        let outcome = has_answer.then(|| outcome::Found {
             records: records.cloned().collect(),
             holders: self.holders.clone(),
-        })
+        });
+        Some(Event::Found(end.with(outcome)))
     }
 }
 

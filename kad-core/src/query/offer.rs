@@ -12,8 +12,8 @@ use super::{InvalidResponse, Learned, QueryAction, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
 use crate::{
-    Address, Contact, Duration, FindValue, Found, Key, Kind, NodeId, Outcome, Record, ReplyId, Response,
-    StoreEntry, StoreReply, UnixTime, Verdict, Want,
+    Address, Contact, Duration, FindValue, Found, Key, Kind, NodeId, Record, ReplyId, Response, StoreEntry,
+    StoreReply, UnixTime, Verdict, Want,
 };
 
 /// Values that are fetched at a time.
@@ -188,11 +188,6 @@ impl<A: Address> QueryTask<A> for TakeOffer<A> {
         {
             value.state = State::Done(verdicts.next().unwrap_or(Verdict::Failed));
         }
-    }
-
-    /// The application did not ask for it.
-    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
-        None
     }
 }
 

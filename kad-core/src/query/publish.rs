@@ -19,12 +19,12 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
-use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
 use crate::{
-    Address, Contact, Due, DueRecord, Duration, Key, NodeId, Outcome, Placement, Prefix, Record, Response,
-    Slot, StoreOp, StoreReply, UnixTime, Verdict,
+    Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
+    Slot, StoreOp, StoreReply, UnixTime, Verdict, outcome,
 };
 
 /// Signed records of one region that are reported to the application as expiring; further ones are next time.
@@ -451,7 +451,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
     }
 
     /// The result for each record of the application; `None` if no node has any.
-    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let Origin::Application { pin } = self.origin else {
             return None;
         };
@@ -473,7 +473,8 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let has_result = placements.is_empty()
             || placements.iter().any(is_known)
             || self.placement.records().iter().any(is_alone);
-        has_result.then_some(Outcome::StoredMany { placements })
+        let outcome = has_result.then_some(outcome::StoredMany { placements });
+        Some(Event::StoredMany(end.with(outcome)))
     }
 }
 

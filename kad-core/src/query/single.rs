@@ -2,14 +2,15 @@
 
 use alloc::vec::Vec;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
-use crate::{Address, Contact, Duration, MAX_CLOSER, Outcome, QueryError, Request, Response};
+use crate::{Address, Contact, Duration, Event, MAX_CLOSER, QueryError, Request, Response, outcome};
 
 /// A request that no other peer can answer.
 #[derive(Debug)]
 pub(crate) struct SingleRequest<A> {
     contact: Contact<A>,
+    is_ping: bool,
     /// Until it is sent.
     request: Option<Request>,
     response: Option<(Response<A>, Duration)>,
@@ -21,6 +22,7 @@ impl<A> SingleRequest<A> {
     pub(crate) const fn new(contact: Contact<A>, request: Request) -> Self {
         Self {
             contact,
+            is_ping: matches!(request, Request::Ping),
             request: Some(request),
             response: None,
             error: QueryError::Unanswered,
@@ -59,18 +61,18 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
 
     /// Unlike a lookup, it also returns contacts that this node found dead: the caller wants to know what the peer
     /// believes.
-    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, elapsed: Duration) -> Option<Outcome<A>> {
-        match self.response.clone()? {
-            (Response::Pong { unix, observed }, _) => Some(Outcome::Pong {
-                unix,
-                observed,
-                took: elapsed,
-            }),
-            (Response::Nodes { mut closer, .. }, took) => {
-                closer.truncate(MAX_CLOSER);
-                Some(Outcome::Contacts { closer, took })
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        Some(match self.response.clone() {
+            Some((Response::Pong { unix, observed }, _)) => {
+                let took = end.stats.took;
+                Event::Pong(end.with(Some(outcome::Pong { unix, observed, took })))
             }
-            _ => None,
-        }
+            Some((Response::Nodes { mut closer, .. }, took)) => {
+                closer.truncate(MAX_CLOSER);
+                Event::Contacts(end.with(Some(outcome::Contacts { closer, took })))
+            }
+            _ if self.is_ping => Event::Pong(end.with(None)),
+            _ => Event::Contacts(end.with(None)),
+        })
     }
 }

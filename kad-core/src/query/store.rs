@@ -9,11 +9,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use super::replicas::{self, Next, Replicas};
-use super::{InvalidResponse, Learned, NextRepublish, PlacementPolicy, QueryAction, QueryTask, Region};
+use super::{
+    InvalidResponse, Learned, NextRepublish, PlacementPolicy, QueryAction, QueryEnd, QueryTask, Region,
+};
 use crate::lookup::{A_FEW, Lookup, Step};
 use crate::record::{Kind, Record};
 use crate::{
-    Address, Contact, Duration, Key, NodeId, Outcome, Request, Response, StoreEntry, StoreReply, Verdict,
+    Address, Contact, Duration, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, Verdict,
+    outcome,
 };
 
 #[derive(Debug)]
@@ -330,19 +333,20 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         Some(&self.region)
     }
 
-    fn outcome(&self, _: Option<&Lookup<A>>, _: usize, _: Duration) -> Option<Outcome<A>> {
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let local = self.is_noted() && self.counts;
         let pinned = match (self.role, self.local) {
             (StoreReason::Publish { pin: true }, Local::Answered(said)) => said,
             _ => None,
         };
         let (holders, refused) = self.replicas.replies();
-        let anybody = local || !holders.is_empty() || !refused.is_empty();
-        anybody.then_some(Outcome::Stored {
+        let has_answer = local || !holders.is_empty() || !refused.is_empty();
+        let outcome = has_answer.then_some(outcome::Stored {
             holders,
             local,
             pinned,
             refused,
-        })
+        });
+        Some(Event::Stored(end.with(outcome)))
     }
 }

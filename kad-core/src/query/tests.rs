@@ -13,6 +13,7 @@ use crate::{
     Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
     Want,
 };
+use crate::{Outcome, outcome};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
@@ -102,7 +103,7 @@ impl World {
         Lookup::new(LOCAL, target, config, seeds)
     }
 
-    fn run(&mut self, task: Task<u32>) -> (Deeds, Result<Outcome<u32>, QueryError>) {
+    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Deeds, Result<T, QueryError>) {
         let mut query = Query {
             id: Some(QueryId(1)),
             released: false,
@@ -149,7 +150,10 @@ impl World {
                         None => query.on_failure(contact.id),
                     }
                 }
-                QueryAction::Finish => return (deeds, query.outcome(K, Instant::ZERO)),
+                QueryAction::Finish => {
+                    let finished = query.event(K, Instant::ZERO).and_then(Event::finished);
+                    return (deeds, finished.expect("the outcome of this task").result);
+                }
                 QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
                 | QueryAction::Store(_)
@@ -207,7 +211,7 @@ impl World {
             enough: K,
         };
         let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX, region);
-        self.run(Task::Store(task)).0
+        self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 
     fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Deeds, usize) {
@@ -221,7 +225,7 @@ impl World {
         let region = Region::new(self.key(), K, network_size);
         let task = FindValueTask::new(ask, read, region);
         match self.run(Task::FindValue(task)) {
-            (deeds, Ok(Outcome::Found { records, .. })) => (deeds, records.len()),
+            (deeds, Ok(outcome::Found { records, .. })) => (deeds, records.len()),
             (deeds, _) => (deeds, 0),
         }
     }

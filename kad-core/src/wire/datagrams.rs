@@ -72,7 +72,7 @@ impl<A: EncodeAddress> Datagrams<A> {
                 self.requests.remove(&id);
                 return None;
             }
-            Output::Store { .. } | Output::Event(_) => return None,
+            Output::Store { .. } | Output::Event(_) | Output::Deadline(_) => return None,
         };
         // The messages of the core are within all limits.
         let datagram = self.sign(to.id, nonce, &frame.ok()?);

@@ -462,11 +462,7 @@ impl Driven {
             if self.machine.running().is_empty() {
                 return;
             }
-            let at = self
-                .machine
-                .machine()
-                .poll_timeout()
-                .expect("a query that runs has a timer");
+            let at = self.machine.deadline();
             // Some of the configurations want something done every microsecond; a real clock does not stand still for
             // them.
             self.now.monotonic = at.max(self.now.monotonic + Duration::from_millis(200));

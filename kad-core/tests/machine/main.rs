@@ -58,7 +58,7 @@ fn the_clock_may_stand_at_the_end_of_time() {
         .collect();
     driven.query(Command::Bootstrap { contacts });
     driven.feed(Input::Timeout);
-    assert_eq!(driven.machine.machine().poll_timeout(), None);
+    assert_eq!(driven.machine.deadline(), Instant::MAX);
     let query = *driven.machine.running().first().expect("it has not ended");
     driven.feed(Input::Cancel { query });
     assert!(driven.machine.asked().is_empty());
@@ -110,8 +110,7 @@ fn silences(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
 
 /// Lets the time come for which the machine waits.
 fn tick(driven: &mut Driven) -> Vec<Output<u32>> {
-    let next = driven.machine.machine().poll_timeout();
-    driven.now.monotonic = next.expect("there is always upkeep");
+    driven.now.monotonic = driven.machine.deadline();
     driven.feed(Input::Timeout)
 }
 

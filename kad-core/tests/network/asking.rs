@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use kad_core::table::ClosestScratch;
 use kad_core::{
-    Command, Config, Contact, Duration, Event, Failure, Input, Kademlia, Key, NodeId, Now, Outbox, Outcome,
-    Output, QueryError, Rejection, RequestId, Response,
+    Command, Config, Contact, Duration, Event, Failure, Input, Kademlia, Key, NodeId, Now, Outbox, Output,
+    QueryError, Rejection, RequestId, Response, outcome,
 };
 
 use crate::simulation::Simulation;
 
 fn told(world: &mut Simulation, asker: u32, contact: Contact<u32>, target: Key) -> Vec<Contact<u32>> {
     let (outcome, effort) = world.ask(asker, Command::Ask { contact, target });
-    let Ok(Outcome::Contacts { closer, took }) = outcome else {
+    let Ok(outcome::Contacts { closer, took }) = outcome else {
         panic!("{outcome:?}");
     };
     assert_eq!((effort.requests, effort.failures), (1, 0));
@@ -92,12 +92,12 @@ fn a_question_to_the_dead_ends_unanswered_and_one_to_itself_is_not_asked() {
     let stranger = Contact::new(world.dice.key().to_node_id(), 6);
     for contact in [world.contact(4), world.contact(5), stranger] {
         let target = world.dice.key();
-        let (outcome, effort) = world.ask(1, Command::Ask { contact, target });
+        let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
         assert_eq!(outcome, Err(QueryError::Unanswered));
         assert_eq!((effort.requests, effort.failures), (1, 1));
     }
     let (contact, target) = (world.contact(1), world.dice.key());
-    let (outcome, effort) = world.ask(1, Command::Ask { contact, target });
+    let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
     assert_eq!(outcome, Err(QueryError::NotAsked));
     assert_eq!(effort.requests, 0);
 }
@@ -134,14 +134,14 @@ impl Asker {
     fn outcome(
         &mut self,
         input: Option<Input<SocketAddr>>,
-    ) -> Option<Result<Outcome<SocketAddr>, QueryError>> {
+    ) -> Option<Result<outcome::Contacts<SocketAddr>, QueryError>> {
         if let Some(input) = input {
             self.machine.handle(Now::default(), input, &mut self.out);
         }
         let mut outcome = None;
         while let Some(output) = self.out.pop() {
-            if let Output::Event(Event::QueryFinished { outcome: ended, .. }) = output {
-                outcome = Some(ended);
+            if let Output::Event(Event::Contacts(ended)) = output {
+                outcome = Some(ended.result);
             }
         }
         outcome
@@ -207,6 +207,6 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
         rtt,
     }));
     let (closer, took) = (Vec::new(), Duration::from_millis(3));
-    assert_eq!(told, Some(Ok(Outcome::Contacts { closer, took })));
+    assert_eq!(told, Some(Ok(outcome::Contacts { closer, took })));
     assert!(asker.ask(victim).is_some());
 }

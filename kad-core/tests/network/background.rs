@@ -1,8 +1,8 @@
 //! What a node does unasked comes to an end on slow links and with stores that fail, and starts no more than it must.
 
 use kad_core::{
-    Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Outcome, Record, Rejection, Request,
-    Response, Source, StoreOp, StoreReply, Want,
+    Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Record, Rejection, Request, Response,
+    Source, StoreOp, StoreReply, Want, outcome,
 };
 
 use crate::records::{DAY, holds, immutable, put, rules};
@@ -191,7 +191,7 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
     world.nodes[slow as usize].remote = Duration::from_secs(3);
     let command = Command::StoreMany { records, pin: false };
     let writer = (0..60).find(|&node| node != slow).expect("sixty nodes");
-    let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(writer, command) else {
+    let (Ok(outcome::StoredMany { placements }), effort) = world.ask(writer, command) else {
         panic!("nothing was stored");
     };
     for placement in placements.iter().filter(|placement| !placement.alone) {
@@ -209,7 +209,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records = (0..20).map(value).collect();
         let (outcome, effort) = world.ask(9, Command::StoreMany { records, pin: false });
-        let Ok(Outcome::StoredMany { placements }) = outcome else {
+        let Ok(outcome::StoredMany { placements }) = outcome else {
             panic!("nothing was stored");
         };
         for placement in placements.iter().filter(|placement| !placement.alone) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Outcome, Placement, Prefix,
-    QueryStats, Record, Source, StoreOp, Verdict,
+    Command, Config, Duration, Key, MAX_BULK, MAX_REPUBLISHED_REGIONS, Placement, Prefix, QueryStats, Record,
+    Source, StoreOp, Verdict, outcome,
 };
 
 use crate::records::{DAY, holds, immutable, put, version};
@@ -39,7 +39,7 @@ fn put_many(
         for places in places.chunks(MAX_BULK) {
             let records = places.iter().map(|&place| records[place].clone()).collect();
             let command = Command::StoreMany { records, pin };
-            let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
+            let (Ok(outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
                 panic!("nothing was stored");
             };
             assert_eq!(placements.len(), places.len());
@@ -140,7 +140,7 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     }
     let dying: Vec<u32> = world.living().filter(|node| node % 8 == 3).collect();
     dying.into_iter().for_each(|node| world.kill(node));
-    let (Ok(Outcome::StoredMany { placements }), effort) = world.wait(query) else {
+    let (Ok(outcome::StoredMany { placements }), effort) = world.wait(query) else {
         panic!("nothing was stored");
     };
     assert!(effort.took < Duration::from_secs(2), "{effort:?}");
@@ -171,7 +171,7 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
             pin,
             enough: 5,
         };
-        let Ok(Outcome::Stored { holders, pinned, .. }) = world.ask(7, command).0 else {
+        let Ok(outcome::Stored { holders, pinned, .. }) = world.ask(7, command).0 else {
             panic!("nothing was stored");
         };
         assert!(holders.len() >= 5);
@@ -267,7 +267,7 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
         records: records.clone(),
         pin: false,
     };
-    let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
+    let (Ok(outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
         panic!("nothing was stored");
     };
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
@@ -348,7 +348,7 @@ fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once(
     };
     let (outcome, _) = world.ask(0, command);
     let placements = Vec::new();
-    assert_eq!(outcome, Ok(Outcome::StoredMany { placements }));
+    assert_eq!(outcome, Ok(outcome::StoredMany { placements }));
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn pinned_records_that_no_peer_accepted_are_soon_stored_however_the_bulk_ended()
         .for_each(|node| world.kill(node));
     let records = records_of(&world);
     let query = pin(&mut world, &records);
-    let _ = world.wait(query);
+    let _ = world.wait::<outcome::StoredMany<_>>(query);
     assert_eq!(soon_due(&world, 7, &records), 200);
 
     // The caller stops waiting for it.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, Outcome};
+use kad_core::{Command, Config, Duration, Event, outcome};
 
 use crate::simulation::Simulation;
 
@@ -13,7 +13,7 @@ fn found_of_nearest(world: &mut Simulation, asker: u32) -> (usize, Duration) {
     let nearest = world.nearest(target).into_iter();
     let truth: Vec<u32> = nearest.filter(|&node| node != asker).take(20).collect();
     let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-    let Ok(Outcome::Closest(closest)) = outcome else {
+    let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -106,7 +106,7 @@ fn half_of_a_network_may_come_and_go() {
             let newcomer = world.add(id, &config);
             let through = world.living().nth(3).expect("most live");
             let contacts = vec![world.contact(through)];
-            let _ = world.ask(newcomer, Command::Bootstrap { contacts });
+            let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
         }
         world.run_for(Duration::from_secs(1800));
         let asker = world.living().nth(round).expect("most live");
@@ -156,7 +156,7 @@ fn a_node_that_has_just_died_delays_neither_joins_nor_lookups_of_other_nodes() {
     let other = (1..6).find(|&node| node != dead).unwrap();
     let began = world.monotonic();
     let (outcome, _) = world.ask(newcomer, Command::Locate { id: world.id(other) });
-    assert!(matches!(outcome, Ok(Outcome::Located { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Ok(outcome::Located { .. })), "{outcome:?}");
     assert!(world.monotonic().since(began) < SOON);
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, Kind, Outcome, Read, Record, RecordError, Source, StoreOp};
+use kad_core::{Command, Config, Duration, Event, Kind, Read, Record, RecordError, Source, StoreOp, outcome};
 
 use crate::records::{DAY, holds, immutable, put, rules, version};
 use crate::simulation::Simulation;
@@ -68,7 +68,7 @@ fn a_node_whose_clock_is_a_quarter_of_an_hour_off_stores_and_reads_values() {
             let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
             let (outcome, _) = world.ask(node, Command::FindValue { key, kind, read });
             assert!(
-                matches!(outcome, Ok(Outcome::Found { records, .. }) if records.len() == 1),
+                matches!(outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
                 "{node}"
             );
         }

@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use kad_core::{
     Address, AddressGroups, Command, Contact, Duration, Event, Failure, Found, Input, Instant, Kademlia, Key,
-    Kind, MAX_HOSTS, NodeId, Now, Outbox, Outcome, Output, Read, Record, Request, Response, StoreReply,
-    UnixTime,
+    Kind, MAX_HOSTS, NodeId, Now, Outbox, Output, Read, Record, Request, Response, StoreReply, UnixTime,
 };
 
 use crate::records::{DAY, immutable};
@@ -123,7 +122,7 @@ impl World {
         client.query(now, Command::Bootstrap { contacts }, &mut out);
         let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);
         let mut find = Some(Command::FindValue { key, kind, read });
-        let mut read = None;
+        let mut timer = now.monotonic;
         loop {
             while let Some(output) = out.pop() {
                 match output {
@@ -142,19 +141,19 @@ impl World {
                         };
                         client.handle(now, Input::Store { id, reply }, &mut out);
                     }
-                    Output::Event(Event::QueryFinished { query, outcome, .. }) => match find.take() {
-                        Some(find) => read = Some(client.query(now, find, &mut out)),
-                        None if Some(query) == read => {
-                            let found =
-                                matches!(outcome, Ok(Outcome::Found { records, .. }) if !records.is_empty());
-                            return (found, now.monotonic.since(begin));
+                    Output::Event(Event::Found(read)) => {
+                        let found = read.result.is_ok_and(|found| !found.records.is_empty());
+                        return (found, now.monotonic.since(begin));
+                    }
+                    Output::Event(event) => {
+                        if let Some(find) = find.take_if(|_| event.ended().is_some()) {
+                            client.query(now, find, &mut out);
                         }
-                        None => {}
-                    },
-                    _ => {}
+                    }
+                    Output::Deadline(at) => timer = at,
+                    Output::Response { .. } => {}
                 }
             }
-            let timer = client.poll_timeout().expect("there is always upkeep");
             let input = match coming.first_entry().filter(|answer| answer.key().0 <= timer) {
                 Some(answer) => {
                     now.monotonic = answer.key().0;

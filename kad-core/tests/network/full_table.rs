@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kad_core::table::DEFAULT_FULL_CONTACTS;
-use kad_core::{Command, Config, Duration, Outcome, QueryStats};
+use kad_core::{Command, Config, Duration, QueryStats, outcome};
 
 use crate::simulation::Simulation;
 
@@ -21,7 +21,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
         let id = world.dice.key().to_node_id();
         let node = world.add(id, &Arc::new(config));
         let contacts = vec![world.contact(0)];
-        let _ = world.ask(node, Command::Bootstrap { contacts });
+        let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
         nodes.push(node);
     }
     let &[full, ordinary] = nodes.as_slice() else {
@@ -30,7 +30,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
     for member in (0..MEMBERS).chain([ordinary]) {
         let (contact, target) = (world.contact(member), world.dice.key());
         let (outcome, _) = world.ask(full, Command::Ask { contact, target });
-        assert!(matches!(outcome, Ok(Outcome::Contacts { .. })), "{outcome:?}");
+        assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }
     (world, full, ordinary)
 }
@@ -44,7 +44,7 @@ fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
     let table = world.nodes[node as usize].machine.machine().table();
     let known: Vec<u32> = table.contacts().map(|entry| entry.contact.address).collect();
     let (outcome, effort) = world.ask(node, Command::FindNode { target });
-    let Ok(Outcome::Closest(closest)) = outcome else {
+    let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();

@@ -61,8 +61,12 @@ impl Node {
         self.respond(id, Response::Pong { unix, observed });
     }
 
+    /// The outputs, without deadlines.
     fn outputs(&mut self) -> Vec<Output<SocketAddr>> {
-        std::iter::from_fn(|| self.out.pop()).collect()
+        let outputs = std::iter::from_fn(|| self.out.pop());
+        outputs
+            .filter(|output| !matches!(output, Output::Deadline(_)))
+            .collect()
     }
 }
 

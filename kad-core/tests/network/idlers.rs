@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Duration, Key, Outcome, Record, Request, Response, Verdict};
+use kad_core::{Command, Duration, Key, Record, Request, Response, Verdict, outcome};
 
 use crate::records::holds;
 use crate::refusals::{K, any_record, few_holders};
@@ -43,7 +43,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             pin: false,
             enough: usize::MAX,
         };
-        let Ok(Outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
+        let Ok(outcome::Stored { refused, .. }) = world.ask(node, command).0 else {
             panic!("it was not stored")
         };
         assert!(
@@ -58,7 +58,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             .iter()
             .filter(|&&holder| holds(&world, holder, &record))
             .count();
-        let Ok(Outcome::Closest(closest)) = world.ask(node, Command::FindNode { target: record.key() }).0
+        let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target: record.key() }).0
         else {
             panic!("nobody was found")
         };
@@ -94,7 +94,7 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
             pin: true,
             enough: usize::MAX,
         };
-        let _ = world.ask(0, command);
+        let _ = world.ask::<outcome::Stored<_>>(0, command);
     }
     // All nodes except the publisher lose their records.
     for node in 1..90 {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Event, Input, Key, NodeId, Outcome, Parameters, QueryError};
+use kad_core::{Command, Config, Duration, Event, Input, Key, NodeId, Parameters, QueryError, outcome};
 
 use crate::simulation::Simulation;
 
@@ -37,7 +37,7 @@ fn a_lookup_is_exact(world: &mut Simulation, asker: u32, target: Key) {
         .take(k)
         .collect();
     let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-    let Ok(Outcome::Closest(closest)) = outcome else {
+    let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
@@ -98,7 +98,7 @@ fn one_contact_is_enough_to_join() {
     let node = &world.nodes[newcomer as usize];
     assert_eq!(
         outcome,
-        Ok(Outcome::Bootstrapped {
+        Ok(outcome::Bootstrapped {
             contacts: node.machine.machine().table().len()
         })
     );
@@ -120,14 +120,11 @@ fn a_node_without_contacts_says_so() {
     let id = world.dice.key().to_node_id();
     let alone = world.add(id, &Arc::new(Config::default()));
     let target = world.dice.key();
-    for command in [
-        Command::FindNode { target },
-        Command::Bootstrap { contacts: Vec::new() },
-    ] {
-        let (outcome, effort) = world.ask(alone, command);
-        assert_eq!(outcome, Err(QueryError::NoContacts));
-        assert_eq!(effort.requests, 0);
-    }
+    let (closest, effort) = world.ask::<outcome::Closest<_>>(alone, Command::FindNode { target });
+    assert_eq!((closest, effort.requests), (Err(QueryError::NoContacts), 0));
+    let (joined, effort) =
+        world.ask::<outcome::Bootstrapped>(alone, Command::Bootstrap { contacts: Vec::new() });
+    assert_eq!((joined, effort.requests), (Err(QueryError::NoContacts), 0));
 }
 
 #[test]
@@ -140,7 +137,7 @@ fn bootstrap_from_the_dead_ends_unanswered() {
     world.kill(1);
     world.kill(2);
     let newcomer = world.add(id, &Arc::new(Config::default()));
-    let (outcome, _) = world.ask(newcomer, Command::Bootstrap { contacts: dead });
+    let (outcome, _) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts: dead });
     assert_eq!(outcome, Err(QueryError::Unanswered));
 }
 
@@ -154,7 +151,7 @@ fn a_node_in_client_mode_enters_no_routing_table() {
     for _ in 0..5 {
         let id = world.dice.key().to_node_id();
         let reader = world.add(id, &config);
-        let _ = world.ask(
+        let _ = world.ask::<outcome::Bootstrapped>(
             reader,
             Command::Bootstrap {
                 contacts: vec![first],
@@ -182,7 +179,7 @@ fn a_contact_that_becomes_a_client_is_dropped_at_once() {
     assert!(knows(&world, id));
     world.feed(3, Input::Role { client_mode: true });
     let contact = world.contact(0);
-    let _ = world.ask(3, Command::Ping { contact });
+    let _ = world.ask::<outcome::Pong<_>>(3, Command::Ping { contact });
     assert!(!knows(&world, id));
 }
 
@@ -202,7 +199,7 @@ fn the_same_seed_gives_the_same_run() {
 fn all_lookups(world: &mut Simulation) {
     for asker in 0..5 {
         let target = world.dice.key();
-        let _ = world.ask(asker, Command::FindNode { target });
+        let _ = world.ask::<outcome::Closest<_>>(asker, Command::FindNode { target });
     }
 }
 
@@ -242,7 +239,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
             world.nodes[node as usize].remote = late;
         }
         let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-        let Ok(Outcome::Closest(closest)) = outcome else {
+        let Ok(outcome::Closest(closest)) = outcome else {
             panic!("{outcome:?}");
         };
         assert!(!effort.nearest_after.is_zero() && effort.nearest_after <= effort.took);
@@ -260,7 +257,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
     }
     assert!(waited >= 10, "the nearest was waited for in {waited} rounds");
     let contact = world.contact(0);
-    let (_, effort) = world.ask(1, Command::Ping { contact });
+    let (_, effort) = world.ask::<outcome::Pong<_>>(1, Command::Ping { contact });
     assert!(effort.nearest_after.is_zero(), "nothing was looked up");
 }
 

@@ -1,6 +1,6 @@
 //! Whether nodes know the k nearest to themselves.
 
-use kad_core::{Command, Config, Duration, Parameters};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use crate::simulation::Simulation;
 
@@ -68,7 +68,7 @@ fn under_churn(config: &Config) -> (usize, usize) {
         let newcomer = world.add(id, &config);
         let through = world.living().next().expect("as many live");
         let contacts = vec![world.contact(through)];
-        let _ = world.ask(newcomer, Command::Bootstrap { contacts });
+        let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
         world.run_for(Duration::from_secs(60));
         let known = known_of_nearest(&world, config.k);
         nodes += known.len();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, NetworkSize, Parameters};
+use kad_core::{Command, Config, Duration, NetworkSize, Parameters, outcome};
 
 use crate::simulation::Simulation;
 
@@ -87,7 +87,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
     for _ in 0..6 * 12 {
         for _ in 0..4 {
             let target = world.dice.key();
-            let _ = world.ask(7, Command::FindNode { target });
+            let _ = world.ask::<outcome::Closest<_>>(7, Command::FindNode { target });
         }
         world.run_for(Duration::from_secs(300));
     }
@@ -106,7 +106,7 @@ fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     for node in nearest {
         assert_eq!(stats(&world).network_size, None);
         let contact = world.contact(node);
-        let _ = world.ask(newcomer, Command::Ping { contact });
+        let _ = world.ask::<outcome::Pong<_>>(newcomer, Command::Ping { contact });
     }
     let guess = stats(&world).network_size.expect("it knows k contacts");
     assert_eq!(guess.samples, 0);

@@ -1,8 +1,8 @@
 //! The bytes of a large value leave its publisher about once, however many replicas there are.
 
 use kad_core::{
-    Command, Config, Duration, Key, MAX_OFFER_HOLDERS, NodeId, Offered, Outcome, Record, Rejection, Request,
-    Response, Verdict,
+    Command, Config, Duration, Key, MAX_OFFER_HOLDERS, NodeId, Offered, Record, Rejection, Request, Response,
+    Verdict, outcome,
 };
 
 use crate::records::{DAY, holds, immutable, put};
@@ -51,7 +51,7 @@ fn many_large_values_are_sent_about_once_each() {
             records: records.clone(),
             pin: false,
         };
-        let (Ok(Outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
+        let (Ok(outcome::StoredMany { placements }), effort) = world.ask(7, command) else {
             panic!("nothing was stored");
         };
         let sent = (world.nodes[7].uplink.sent - before) as f64 / bytes(&records);
@@ -68,7 +68,7 @@ fn many_large_values_are_sent_about_once_each() {
             records: records.clone(),
             pin: false,
         };
-        let _ = world.ask(8, command);
+        let _ = world.ask::<outcome::StoredMany<_>>(8, command);
         let sent = (world.nodes[8].uplink.sent - before) as f64 / bytes(&records);
         assert!(
             sent <= 0.1,

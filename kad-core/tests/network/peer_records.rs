@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Contact, Keypair, Kind, MAX_PEER_RECORD_BYTES, MutableVersion, Outcome, Read, Record,
-    Request, Response, Source, StoreEntry, StoreOp,
+    Command, Config, Contact, Keypair, Kind, MAX_PEER_RECORD_BYTES, MutableVersion, Read, Record, Request,
+    Response, Source, StoreEntry, StoreOp, outcome,
 };
 
 use crate::records::{DAY, holds, put, rules};
@@ -30,13 +30,13 @@ fn with_asker(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     config.client_mode = true;
     let (node, first) = (world.add(owner.node_id(), &Arc::new(config)), world.contact(0));
     let contacts = vec![first];
-    let _ = world.ask(node, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     (world, node, owner)
 }
 
 fn located(world: &mut Simulation, asker: u32, of: &Keypair) -> (Vec<Contact<u32>>, Option<Record>) {
     match world.ask(asker, Command::Locate { id: of.node_id() }).0 {
-        Ok(Outcome::Located { closest, peer_record }) => (closest, peer_record),
+        Ok(outcome::Located { closest, peer_record }) => (closest, peer_record),
         other => panic!("{other:?}"),
     }
 }
@@ -173,7 +173,7 @@ fn a_node_without_contacts_still_checks_its_own_store() {
     let (owner, id) = (Keypair::from_secret(&[9; 32]), world.dice.key().to_node_id());
     let node = world.add(id, &Arc::new(Config::default()));
     let command = Command::Locate { id: owner.node_id() };
-    assert!(world.ask(node, command).0.is_err());
+    assert!(world.ask::<outcome::Located<_>>(node, command).0.is_err());
     let peer_record = peer_record(&owner, &world, 5, b"here");
     smuggle(&mut world, node, &peer_record);
     assert_eq!(located(&mut world, node, &owner), (Vec::new(), Some(peer_record)));
@@ -218,7 +218,7 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
         }
         let (kind, read) = (Kind::Mutable, Read::Quorum(5));
         let (outcome, _) = world.ask(nearest[40], Command::FindValue { key, kind, read });
-        let Ok(Outcome::Found { records, .. }) = outcome else {
+        let Ok(outcome::Found { records, .. }) = outcome else {
             panic!("{outcome:?}");
         };
         assert_eq!(records, [new], "seed {seed}");
@@ -231,6 +231,6 @@ fn one_question_to_one_contact_is_answered_over_a_stalled_line() {
     for node in 10..30 {
         let (contact, target) = (world.contact(node), world.dice.key());
         let (outcome, _) = world.ask(9, Command::Ask { contact, target });
-        assert!(matches!(outcome, Ok(Outcome::Contacts { .. })), "{outcome:?}");
+        assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Outcome, Parameters};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use crate::simulation::Simulation;
 
@@ -25,7 +25,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     world.join_all();
     for round in 0..20 * 200 {
         let target = world.dice.key();
-        let _ = world.ask(round % 200, Command::FindNode { target });
+        let _ = world.ask::<outcome::Closest<_>>(round % 200, Command::FindNode { target });
     }
     let (mut fast, mut all, mut swaps) = (0, 0, 0);
     for node in &world.nodes {
@@ -42,7 +42,7 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     for asker in 0..200 {
         let target = world.dice.key();
         let (outcome, effort) = world.ask(asker, Command::FindNode { target });
-        assert!(matches!(outcome, Ok(Outcome::Closest(closest)) if closest.len() == 8));
+        assert!(matches!(outcome, Ok(outcome::Closest(closest)) if closest.len() == 8));
         took += effort.took;
     }
     eprintln!(

@@ -3,8 +3,8 @@
 use std::slice::from_ref;
 
 use kad_core::{
-    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Outcome, Parameters,
-    Read, Record, Rules, Source, StoreOp, UnixTime, Verdict,
+    Announcement, Command, Config, Duration, Keypair, Kind, MutableVersion, NetworkId, Parameters, Read,
+    Record, Rules, Source, StoreOp, UnixTime, Verdict, outcome,
 };
 
 use crate::simulation::Simulation;
@@ -53,7 +53,7 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool)
         enough: usize::MAX,
     };
     match world.ask(node, command).0 {
-        Ok(Outcome::Stored {
+        Ok(outcome::Stored {
             holders,
             local,
             pinned,
@@ -74,7 +74,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
         read,
     };
     match world.ask(node, command).0 {
-        Ok(Outcome::Found { records, .. }) => records,
+        Ok(outcome::Found { records, .. }) => records,
         other => panic!("{other:?}"),
     }
 }
@@ -226,7 +226,7 @@ fn a_census_counts_the_copies_and_brings_none() {
         kind: Kind::Mutable,
         read: Read::Census,
     };
-    let Ok(Outcome::Found { records, holders }) = world.ask(33, command).0 else {
+    let Ok(outcome::Found { records, holders }) = world.ask(33, command).0 else {
         panic!("nothing found");
     };
     assert_eq!(records, []);
@@ -281,7 +281,7 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
         pin: false,
         enough: usize::MAX,
     };
-    let Ok(Outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
+    let Ok(outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
         panic!("nobody answered");
     };
     let verdicts: Vec<Verdict> = refused.iter().map(|&(_, verdict)| verdict).collect();

@@ -4,8 +4,8 @@ use std::slice::from_ref;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Duration, NodeId, Outcome, Parameters, Record, Request, Response, StoreEntry, StoreOp,
-    Verdict,
+    Command, Config, Duration, NodeId, Parameters, Record, Request, Response, StoreEntry, StoreOp, Verdict,
+    outcome,
 };
 
 use crate::records::{DAY, holds, immutable, put, version};
@@ -56,7 +56,7 @@ fn what_a_lookup_places_is_never_taken_for_nowhere_near() {
         // Leaving nodes hand over their records; the others repair, move misplaced records and republish.
         for leaving in 290 - 10 * round..300 - 10 * round {
             let outcome = world.ask(leaving, Command::HandOff).0;
-            given += u64::from(matches!(outcome, Ok(Outcome::HandedOff { records }) if records > 0));
+            given += u64::from(matches!(outcome, Ok(outcome::HandedOff { records }) if records > 0));
             world.kill(leaving);
         }
         world.run_for(Duration::from_secs(6 * 3600));
@@ -174,7 +174,7 @@ fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refu
         let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
         let node = world.add(id, &config);
         let contact = world.contact(node);
-        let _ = world.ask(0, Command::Ping { contact });
+        let _ = world.ask::<outcome::Pong<_>>(0, Command::Ping { contact });
     }
     let machine = world.nodes[0].machine.machine();
     let guess = machine.network_size().expect("it guesses");
@@ -197,7 +197,7 @@ fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
             let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
             let node = world.add(id, &config);
             let contacts = vec![first];
-            let _ = world.ask(node, Command::Bootstrap { contacts });
+            let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
         }
         // It fails if any node refuses.
         let (holders, _) = put(&mut world, 7, &record, false);
@@ -286,7 +286,7 @@ fn a_rate_limited_writer_learns_which_peers_refused() {
             enough: usize::MAX,
         };
         match world.ask(3, command).0 {
-            Ok(Outcome::Stored { refused: who, .. }) => refused.push(who),
+            Ok(outcome::Stored { refused: who, .. }) => refused.push(who),
             other => panic!("{other:?}"),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Outcome, Record, Source, Stats, StoreEntry, StoreOp};
+use kad_core::{Command, Config, Duration, Record, Source, Stats, StoreEntry, StoreOp, outcome};
 
 use crate::records::{DAY, holds, immutable, put, version};
 use crate::simulation::Simulation;
@@ -78,7 +78,7 @@ fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
     let expected = records
         .iter()
@@ -113,7 +113,7 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     // A round trip takes 100 ms on average, twice as long as between nodes of one continent.
     world.longest_way = Duration::from_millis(100);
     world.run_for(Duration::from_secs(600));
@@ -139,7 +139,7 @@ fn fetched_records_count_against_no_quota_and_pushed_ones_against_the_senders() 
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
-    let _ = world.ask(newcomer, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
     let of = |node: u32| Source::of(&world.contact(node));
     let giver = |id| (0..newcomer).find(|&node| world.contact(node).id == id).map(of);
@@ -205,7 +205,7 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
         its.iter().filter(lacks).count()
     };
     let before = lacking(&world);
-    let Ok(Outcome::HandedOff { records: given }) = world.ask(leaving, Command::HandOff).0 else {
+    let Ok(outcome::HandedOff { records: given }) = world.ask(leaving, Command::HandOff).0 else {
         panic!("it handed nothing over");
     };
     // This node's table determines which nodes become holders, part by part.

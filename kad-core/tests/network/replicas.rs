@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Kind, Outcome, Read, Record, ReplicaClass};
+use kad_core::{Command, Config, Content, Duration, Kind, Read, Record, ReplicaClass, outcome};
 
 use crate::records::{DAY, holds, put, rules};
 use crate::simulation::Simulation;
@@ -36,7 +36,7 @@ fn is_found(world: &mut Simulation, node: u32, record: &Record) -> bool {
         kind: Kind::Immutable,
         read: Read::First,
     };
-    matches!(world.ask(node, command).0, Ok(Outcome::Found { records, .. }) if !records.is_empty())
+    matches!(world.ask(node, command).0, Ok(outcome::Found { records, .. }) if !records.is_empty())
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         let id = world.dice.key().to_node_id();
         let node = world.add(id, &Arc::new(Config::default()));
         let contacts = vec![world.contact(100)];
-        let _ = world.ask(node, Command::Bootstrap { contacts });
+        let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     }
     world.run_for(4 * HOUR);
     let reader = world.living().last().expect("somebody lives");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_core::{
     Command, Config, Contact, Duration, Fingerprint, Input, Instant, Kademlia, Key, NodeId, Now, Outbox,
-    Outcome, Output, Prefix, QueryError, Record, Rejection, ReplyId, Request, RequestId, Response, UnixTime,
+    Output, Prefix, QueryError, Record, Rejection, ReplyId, Request, RequestId, Response, UnixTime, outcome,
 };
 
 use crate::records::{DAY, holds, immutable, put};
@@ -53,7 +53,7 @@ fn after_ten_mode_changes_no_peer_routes_through_a_client() {
         let knowing: Vec<u32> = (0..50).filter(|&other| knows(&world, other, id)).collect();
         assert_eq!(knowing, [], "seed {seed}");
         let target = world.dice.key();
-        let Ok(Outcome::Closest(closest)) = world.ask(node, Command::FindNode { target }).0 else {
+        let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target }).0 else {
             panic!("it does not find anybody")
         };
         assert_eq!(closest.len(), K);
@@ -77,7 +77,7 @@ fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
             );
         }
         let asker = (node + 1) % 50;
-        let Ok(Outcome::Closest(closest)) = world.ask(asker, Command::FindNode { target: id.to_key() }).0
+        let Ok(outcome::Closest(closest)) = world.ask(asker, Command::FindNode { target: id.to_key() }).0
         else {
             panic!("nobody was found")
         };
@@ -153,7 +153,7 @@ fn a_contact_that_answers_as_a_client_is_removed_at_once() {
     // A peer that has had no request from the node, and so has not seen the change of mode.
     let asker = (0..10).find(|&node| node != 3 && knows(&world, node, id));
     let asker = asker.expect("a node does not tell everybody that it only asks");
-    let outcome = world.ask(asker, Command::Ping { contact }).0;
+    let outcome = world.ask::<outcome::Pong<_>>(asker, Command::Ping { contact }).0;
     assert_eq!(outcome, Err(QueryError::Refused));
     assert!(!knows(&world, asker, id));
 }
@@ -224,7 +224,7 @@ fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
     let (id, first) = (world.dice.key().to_node_id(), world.contact(0));
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![first];
-    let _ = world.ask(node, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();
     for record in &records {
@@ -332,6 +332,8 @@ fn responses_in_flight_do_not_bring_back_a_peer_that_became_a_client() {
 #[test]
 fn a_role_that_is_said_again_changes_nothing() {
     let mut alone = Alone::new();
+    alone.feed(Input::Timeout);
+    assert!(matches!(alone.out.pop(), Some(Output::Deadline(_))));
     alone.feed(Input::Role { client_mode: false });
     assert!(alone.out.is_empty() && !alone.machine.is_client());
     alone.feed(Input::Role { client_mode: true });
@@ -370,7 +372,7 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     config.client_mode = true;
     let copy = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
-    let _ = world.ask(copy, Command::Bootstrap { contacts });
+    let _ = world.ask::<outcome::Bootstrapped>(copy, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(10));
     let others = (0..10).filter(|&other| other != 3);
     let address = |other: u32| {
@@ -380,7 +382,7 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     assert!(others.clone().all(|other| address(other) == Some(3)));
     // Once the first node also announces client mode, no peer returns it any more.
     turn(&mut world, 3, true);
-    let _ = world.ask(3, Command::FindNode { target: id.to_key() });
+    let _ = world.ask::<outcome::Closest<_>>(3, Command::FindNode { target: id.to_key() });
     world.run_for(Duration::from_secs(10));
     assert!(others.clone().all(|other| !knows(&world, other, id)));
 }

@@ -8,7 +8,7 @@ use kad_core::contract::Checked;
 use kad_core::{
     Command, Config, Contact, Duration, Event, Failure, Found, Input, Instant, Key, NodeId, Now, Outbox,
     Outcome, Output, QueryError, QueryId, QueryStats, Record, ReplyId, Request, RequestId, Response, StoreId,
-    StoreReply, UnixTime,
+    StoreReply, UnixTime, outcome,
 };
 
 use crate::store::TestStore;
@@ -20,7 +20,7 @@ pub(crate) const BEGINNING: u64 = 1_800_000_000;
 const MAX_EVENTS: u64 = 20_000_000;
 
 /// How a query has ended, and what it took.
-type Ended = (Result<Outcome<u32>, QueryError>, QueryStats);
+type Ended<T> = (Result<T, QueryError>, QueryStats);
 
 /// SplitMix64, so that a run depends on nothing but its seed.
 pub(crate) struct Dice(pub u64);
@@ -163,7 +163,7 @@ pub(crate) struct Simulation {
     pub(crate) clock_offset: i64,
     heap: BinaryHeap<Reverse<(Instant, u64)>>,
     arrivals: BTreeMap<u64, (u32, Arrival)>,
-    outcomes: BTreeMap<(u32, QueryId), Ended>,
+    outcomes: BTreeMap<(u32, QueryId), Event<u32>>,
     next_arrival: u64,
     next_reply: u64,
     /// The longest way from node to node, one way.
@@ -234,7 +234,7 @@ impl Simulation {
         }
         for join in joins {
             let (outcome, _) = self.wait(join);
-            assert!(matches!(outcome, Ok(Outcome::Bootstrapped { .. })), "{outcome:?}");
+            assert!(matches!(outcome, Ok(outcome::Bootstrapped { .. })), "{outcome:?}");
         }
     }
 
@@ -301,20 +301,17 @@ impl Simulation {
     }
 
     /// Gives a node a command and runs the world until it ends.
-    pub(crate) fn ask(
-        &mut self,
-        node: u32,
-        command: Command<u32>,
-    ) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
+    pub(crate) fn ask<T: Outcome<u32>>(&mut self, node: u32, command: Command<u32>) -> Ended<T> {
         let query = self.command(node, command);
         self.wait(query)
     }
 
     /// Runs the world until a query ends.
-    pub(crate) fn wait(&mut self, query: (u32, QueryId)) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
+    pub(crate) fn wait<T: Outcome<u32>>(&mut self, query: (u32, QueryId)) -> Ended<T> {
         loop {
             if let Some(ended) = self.outcomes.remove(&query) {
-                return ended;
+                let ended = ended.finished().expect("the outcome of this command");
+                return (ended.result, ended.stats);
             }
             assert!(
                 self.step(Instant::from_micros(u64::MAX)),
@@ -374,7 +371,7 @@ impl Simulation {
                     return; // An earlier one was armed since.
                 }
                 node.timer = None;
-                if node.machine.machine().poll_timeout().is_none_or(|at| at > now) {
+                if node.machine.deadline() > now {
                     return self.arm(place);
                 }
                 Input::Timeout
@@ -553,14 +550,12 @@ impl Simulation {
                 let reply = self.nodes[place as usize].shelf.carry_out(op, unix);
                 self.push(Duration::from_micros(200), place, Arrival::Store { id, reply });
             }
-            Output::Event(Event::QueryFinished {
-                query,
-                outcome,
-                effort,
-            }) => {
-                self.outcomes.insert((place, query), (outcome, effort));
-            }
-            Output::Event(event) => self.nodes[place as usize].events.push(event),
+            Output::Event(event) => match event.ended() {
+                Some(ended) => drop(self.outcomes.insert((place, ended.query), event)),
+                None => self.nodes[place as usize].events.push(event),
+            },
+            // The checked machine remembers it.
+            Output::Deadline(_) => {}
             // The answer may come nevertheless; the machine must not mind.
             Output::Cancel { .. } => {}
         }
@@ -580,9 +575,7 @@ impl Simulation {
 
     fn arm(&mut self, place: u32) {
         let node = &mut self.nodes[place as usize];
-        let Some(at) = node.machine.machine().poll_timeout() else {
-            return;
-        };
+        let at = node.machine.deadline();
         if node.timer.is_none_or(|armed| at < armed) {
             node.timer = Some(at);
             self.push(at.since(self.now), place, Arrival::Timer);

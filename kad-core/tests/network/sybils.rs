@@ -1,6 +1,6 @@
 //! Tests of when the nodes nearest to a key are classed as a Sybil cluster.
 
-use kad_core::{Command, Config, Duration, Kind, Read};
+use kad_core::{Command, Config, Duration, Kind, Read, outcome};
 
 use crate::simulation::Simulation;
 
@@ -14,7 +14,7 @@ fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
             kind,
             read: Read::First,
         };
-        let _ = world.ask(read % nodes, command);
+        let _ = world.ask::<outcome::Found<_>>(read % nodes, command);
     }
     let machines = world.nodes.iter().map(|node| node.machine.machine());
     machines.map(|machine| machine.stats().sybil_defences).sum()
@@ -47,7 +47,7 @@ fn nodes_that_measured_a_tenth_of_the_network_size_rarely_detect_a_sybil_cluster
         let id = world.dice.key().to_node_id();
         let node = world.add(id, &config);
         let contacts = vec![first];
-        let _ = world.ask(node, Command::Bootstrap { contacts });
+        let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     }
     let alarms = false_alarms(&mut world, 40, 800);
     assert!(alarms <= 24, "{alarms} of 800 reads");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Parameters};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use crate::simulation::Simulation;
 
@@ -33,7 +33,7 @@ fn a_node_that_joins_fills_its_wide_buckets_at_once() {
         let id = world.dice.key().to_node_id();
         let newcomer = world.add(id, &Arc::new(wide()));
         let contacts = vec![world.contact(7)];
-        let (_, effort) = world.ask(newcomer, Command::Bootstrap { contacts });
+        let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
         for (held, size) in lens(&world, newcomer).into_iter().zip(SIZES) {
             assert!(held >= usize::from(size) * 7 / 8, "seed {seed}: {held} of {size}");
         }
@@ -50,7 +50,7 @@ fn buckets_wider_than_the_network_cost_a_few_lookups_more() {
     let id = world.dice.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(wide()));
     let contacts = vec![world.contact(7)];
-    let (_, effort) = world.ask(newcomer, Command::Bootstrap { contacts });
+    let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     // It stops a little early: three lookups in a row found no more than two new nodes.
     let known = world.nodes[newcomer as usize].machine.machine().table().len();
     assert!(known >= 20, "{known} of 30");

@@ -10,7 +10,6 @@
 //! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most gives
 //! one up to a newcomer whose group has fewer ([`first_to_leave`]).
 
-mod bucket;
 mod config;
 mod events;
 
@@ -18,9 +17,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use kad_core::{Duration, Instant, NodeId, Source, first_to_leave, has_share};
+use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, first_to_leave, has_share};
 
-use self::bucket::Bucket;
 pub use self::config::RelayConfig;
 pub use self::events::{Action, End, Event, Reason, Refusal, Verdict};
 use super::keyed_rng::KeyedRng;
@@ -86,7 +84,7 @@ struct Session {
     /// Bytes from each of them.
     used: [u64; 2],
     spent: bool,
-    bucket: Bucket,
+    bucket: TokenBucket,
 }
 
 /// The relay of a node.
@@ -98,16 +96,16 @@ pub struct Relay {
     sessions: BTreeMap<SessionId, Session>,
     /// The peers of recent sessions, and the host that opened each.
     opened: RateLimiter<([NodeId; 2], Source)>,
-    bucket: Bucket,
+    bucket: TokenBucket,
     stats: RelayStats,
 }
 
 impl Relay {
     /// Begins without reservations. The seed must be secret.
     #[must_use]
-    pub fn new(config: RelayConfig, seed: &[u8; 32], now: Instant) -> Self {
+    pub fn new(config: RelayConfig, seed: &[u8; 32]) -> Self {
         Self {
-            bucket: Bucket::new(config.rate, now),
+            bucket: per_second(config.rate),
             draws: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
             reservations: BTreeMap::new(),
             sessions: BTreeMap::new(),
@@ -238,10 +236,10 @@ impl Relay {
             session.spent = true;
             return Err(Reason::Spent);
         }
-        if !session.bucket.has(now, size) {
+        if session.bucket.available(now) < size {
             return Err(Reason::SessionRate);
         }
-        if !self.bucket.has(now, size) {
+        if self.bucket.available(now) < size {
             return Err(Reason::Rate);
         }
         session.bucket.take(now, size);
@@ -356,7 +354,7 @@ impl Relay {
             last_used: now,
             used: [0; 2],
             spent: false,
-            bucket: Bucket::new(self.config.session_rate, now),
+            bucket: per_second(self.config.session_rate),
         };
         self.sessions.insert(id, session);
         let [from, to] = peers;
@@ -434,6 +432,11 @@ fn leaver<T: Clone>(
 
 fn canonical(leg: SocketAddr) -> SocketAddr {
     SocketAddr::new(leg.ip().to_canonical(), leg.port())
+}
+
+/// A limit in bytes per second, with a burst of one second.
+fn per_second(bytes: u64) -> TokenBucket {
+    TokenBucket::new(bytes, bytes, Duration::from_secs(1))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use kad_core::{Command, Contact, MAX_SEEDS};
+use kad_core::{Command, Contact, MAX_SEEDS, outcome};
 use kad_net::Transport;
 use tokio::sync::watch;
 
@@ -119,7 +119,10 @@ impl<T: Transport> Joiner<T> {
                 // The first contact may belong to a network that already exists. If this lookup fails, the next bucket
                 // refresh replaces it.
                 let target = self.transport.local().id.to_key();
-                let _ = self.engine.ask(Command::FindNode { target }).await;
+                let _ = self
+                    .engine
+                    .ask::<outcome::Closest<_>>(Command::FindNode { target })
+                    .await;
             }
             if !self.stay(&mut table_state, &mut moves).await {
                 return;

@@ -13,7 +13,7 @@ mod schedule;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use kad_core::{Command, Keypair, MutableVersion, Outcome, Record, Rules, Verdict};
+use kad_core::{Command, Keypair, MutableVersion, Record, Rules, Verdict, outcome};
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
@@ -197,7 +197,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             enough: self.enough,
         };
         match self.engine.ask(command).await {
-            Ok(Outcome::Stored { holders, refused, .. }) => {
+            Ok(outcome::Stored { holders, refused, .. }) => {
                 let is_stale = |(_, verdict): &(_, Verdict)| {
                     matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. })
                 };
@@ -209,7 +209,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
                 }
             }
             Err(NodeError::Stopped) => Err(NotWritten::Stopped),
-            Ok(_) | Err(_) => Err(NotWritten::Refused),
+            Err(_) => Err(NotWritten::Refused),
         }
     }
 
@@ -217,7 +217,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
     async fn newest_seq(&self) -> Result<u64, NotWritten> {
         let id = self.keypair.node_id();
         match self.engine.ask(Command::Locate { id }).await {
-            Ok(Outcome::Located {
+            Ok(outcome::Located {
                 peer_record: Some(peer_record),
                 ..
             }) => Ok(peer_record.seq()),

@@ -195,7 +195,10 @@ impl<A: WireAddress> TableCrawler<A> {
                 next = turn + pause;
                 async move {
                     sleep_until(turn).await;
-                    PeerContacts::of(engine.ask(Command::Ask { contact, target }).await?)
+                    engine
+                        .ask(Command::Ask { contact, target })
+                        .await
+                        .map(PeerContacts::of)
                 }
             };
             let bound = self.full.contacts.saturating_mul(HEARD_PER_CONTACT);

@@ -18,8 +18,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use kad_core::{
-    Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, Outcome, QueryError, QueryId,
-    QueryStats, Record, ReplyId, Request, RequestId, Response, StoreId, StoreReply, UnixTime, Verdict,
+    Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, QueryId, Record, ReplyId, Request,
+    RequestId, Response, StoreId, StoreReply, UnixTime, Verdict,
 };
 use kad_net::{Inbound, Transport, wire::Codec};
 use kad_store::Reader;
@@ -46,8 +46,8 @@ const STALL: Duration = Duration::from_millis(50);
 /// After such a delay, timeouts are postponed by this, as answers may have arrived that are still being decoded.
 const CATCH_UP: Duration = Duration::from_millis(50);
 
-/// Where the outcome of a query goes.
-pub(crate) type Answer<A> = oneshot::Sender<(QueryId, Result<Outcome<A>, QueryError>, QueryStats)>;
+/// Where the event that ends a query goes.
+pub(crate) type Answer<A> = oneshot::Sender<Event<A>>;
 
 /// A closure that reads the state machine in the driver's task.
 pub(crate) type Look<A> = Box<dyn FnOnce(&Kademlia<A>) + Send>;
@@ -141,6 +141,8 @@ pub(crate) struct Parts<T: Transport> {
 pub(crate) struct Driver<T: Transport> {
     parts: Parts<T>,
     outbox: Outbox<T::Address>,
+    /// When the state machine wants its next timeout.
+    deadline: Instant,
     completions: mpsc::Sender<Completion<T::Address>>,
     queries: HashMap<QueryId, Answer<T::Address>>,
     /// The tasks of requests in flight; the state machine limits their number.
@@ -171,6 +173,7 @@ impl<T: Transport> Driver<T> {
         let mut driver = Self {
             parts,
             outbox: Outbox::new(),
+            deadline: Instant::now(),
             completions,
             queries: HashMap::new(),
             requests: HashMap::new(),
@@ -183,7 +186,7 @@ impl<T: Transport> Driver<T> {
         let mut orders = Vec::with_capacity(BATCH);
         let mut done = Vec::with_capacity(BATCH);
         let mut asked = Vec::with_capacity(BATCH);
-        let timer = tokio::time::sleep_until(driver.deadline());
+        let timer = tokio::time::sleep_until(driver.deadline);
         tokio::pin!(timer);
         let mut running = true;
         let mut catching_up = None;
@@ -217,7 +220,7 @@ impl<T: Transport> Driver<T> {
                     }
                 }
             }
-            let deadline = driver.deadline();
+            let deadline = driver.deadline;
             let deadline = catching_up.map_or(deadline, |until| deadline.max(until));
             if timer.deadline() != deadline {
                 timer.as_mut().reset(deadline);
@@ -225,17 +228,6 @@ impl<T: Transport> Driver<T> {
         }
         accepting.abort();
         driver.stop()
-    }
-
-    fn deadline(&self) -> Instant {
-        /// Fallback: the state machine always has a timer armed.
-        const IDLE: Duration = Duration::from_secs(3600);
-        let due = self
-            .parts
-            .machine
-            .poll_timeout()
-            .map(|at| self.parts.clock.at(at));
-        due.unwrap_or_else(|| Instant::now() + IDLE)
     }
 
     fn feed(&mut self, input: Input<T::Address>) {

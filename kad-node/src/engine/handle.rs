@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Kademlia, Outcome, QueryError, QueryId, QueryStats};
+use kad_core::{Command, Contact, Event, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
 use kad_net::nat::reachability::Role;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -82,29 +82,34 @@ impl<A: Clone> DriverHandle<A> {
         }
     }
 
-    pub(crate) async fn ask(&self, command: Command<A>) -> Result<(Outcome<A>, QueryStats), NodeError> {
+    pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<(T, QueryStats), NodeError> {
         let (_, outcome, effort) = self.query(command).await?;
         Ok((outcome, effort))
     }
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a command that fails for
     /// lack of contacts is repeated once there is one.
-    pub(crate) async fn query(
+    pub(crate) async fn query<T: Outcome<A>>(
         &self,
         command: Command<A>,
-    ) -> Result<(QueryId, Outcome<A>, QueryStats), NodeError> {
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let Some(start) = self.start.as_ref().filter(|start| !start.is_over()) else {
             return self.query_once(command).await;
         };
         match self.query_once(command.clone()).await {
-            Err(NodeError::Query(QueryError::NoContacts)) if start.clone().first_contact().await => {
-                self.query_once(command).await
-            }
-            ended => ended,
+            Err(NodeError::Query(QueryError::NoContacts)) => {}
+            ended => return ended,
+        }
+        match start.clone().first_contact().await {
+            true => self.query_once(command).await,
+            false => Err(QueryError::NoContacts.into()),
         }
     }
 
-    async fn query_once(&self, command: Command<A>) -> Result<(QueryId, Outcome<A>, QueryStats), NodeError> {
+    async fn query_once<T: Outcome<A>>(
+        &self,
+        command: Command<A>,
+    ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
         self.orders
             .send(DriverCommand::Query { command, answer })
@@ -116,15 +121,12 @@ impl<A: Clone> DriverHandle<A> {
         };
         let outcome = outcome.await;
         guard.is_running = false;
-        let (query, outcome, effort) = outcome.map_err(|_| NodeError::Stopped)?;
-        Ok((query, outcome?, effort))
+        outcome_of(outcome.ok())
     }
 
     pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
-        match self.ask(Command::Bootstrap { contacts }).await?.0 {
-            Outcome::Bootstrapped { contacts } => Ok(contacts),
-            _ => Err(NodeError::Stopped),
-        }
+        let (outcome::Bootstrapped { contacts }, _) = self.ask(Command::Bootstrap { contacts }).await?;
+        Ok(contacts)
     }
 
     /// Waits until the driver has stopped, for whatever reason.
@@ -144,7 +146,13 @@ impl<A: Clone> DriverHandle<A> {
     }
 }
 
-/// An [`DriverHandle`] for tasks of the node, which must not keep the node alive.
+/// The outcome in the event that ended a query; a driver that has stopped sends none.
+fn outcome_of<A, T: Outcome<A>>(event: Option<Event<A>>) -> Result<(QueryId, T, QueryStats), NodeError> {
+    let finished = event.and_then(Event::finished).ok_or(NodeError::Stopped)?;
+    Ok((finished.query, finished.result?, finished.stats))
+}
+
+/// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
 pub(crate) struct WeakDriverHandle<A> {
     orders: mpsc::WeakSender<DriverCommand<A>>,
 }
@@ -164,20 +172,24 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel it at once: callers
     /// stop with the node.
-    pub(crate) async fn ask(&self, command: Command<A>) -> Result<Outcome<A>, NodeError> {
+    pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
         let engine = self.upgrade().ok_or(NodeError::Stopped)?;
         let (answer, outcome) = oneshot::channel();
         engine.order(DriverCommand::Query { command, answer }).await?;
         drop(engine); // Do not keep the node alive while waiting.
-        let (_, outcome, _) = outcome.await.map_err(|_| NodeError::Stopped)?;
-        Ok(outcome?)
+        Ok(outcome_of(outcome.await.ok())?.1)
     }
 
     pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
-        match self.ask(Command::Bootstrap { contacts }).await? {
-            Outcome::Bootstrapped { contacts } => Ok(contacts),
-            _ => Err(NodeError::Stopped),
-        }
+        let outcome::Bootstrapped { contacts } = self.ask(Command::Bootstrap { contacts }).await?;
+        Ok(contacts)
+    }
+
+    /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
+    pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
+        self.ask::<outcome::Pong<A>>(Command::Ping { contact })
+            .await
+            .is_ok()
     }
 
     /// Shuts the driver down.

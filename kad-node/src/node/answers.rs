@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use kad_core::outcome::Pong;
 use kad_core::record::Content;
-use kad_core::{Contact, Key, NodeId, Outcome, PublicKey, QueryId, QueryStats, Record, UnixTime, Verdict};
-
-use crate::NodeError;
+use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, Verdict, outcome};
 
 /// The nodes nearest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,18 +15,6 @@ pub struct Closest<A> {
     pub contacts: Vec<Contact<A>>,
     /// Requests and time that the query took.
     pub effort: QueryStats,
-}
-
-/// A peer's answer to PING.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Pong<A> {
-    /// The peer's wall clock.
-    pub unix: UnixTime,
-    /// The address from which the peer sees this node.
-    pub observed: A,
-    /// The time until the answer, dialling included.
-    pub took: Duration,
 }
 
 /// A node's answer to FIND_NODE.
@@ -43,13 +30,10 @@ pub struct PeerContacts<A> {
 
 impl<A> PeerContacts<A> {
     /// Converts the outcome of a [`Command::Ask`](kad_core::Command::Ask).
-    pub(crate) fn of(outcome: Outcome<A>) -> Result<Self, NodeError> {
-        match outcome {
-            Outcome::Contacts { closer, took } => Ok(Self {
-                contacts: closer,
-                took,
-            }),
-            _ => Err(NodeError::Stopped),
+    pub(crate) fn of(outcome::Contacts { closer, took }: outcome::Contacts<A>) -> Self {
+        Self {
+            contacts: closer,
+            took,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use kad_core::{Command, Contact, Event, NodeId, Outcome};
+use kad_core::{Command, Contact, Event, NodeId, outcome};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
@@ -360,10 +360,9 @@ impl Node<QuicAddress> {
         let heard = (applications.neighbour_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
-            Ok((Outcome::Located { closest, peer_record }, _)) => {
+            Ok((outcome::Located { closest, peer_record }, _)) => {
                 (closest.into_iter().find(|contact| contact.id == id), peer_record)
             }
-            Ok(_) => return Err(NodeError::Stopped.into()),
             // Without a route to the internet, mDNS may still find the peer.
             Err(_) if !heard.is_empty() => (None, None),
             Err(error) => return Err(error.into()),

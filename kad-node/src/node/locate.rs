@@ -1,6 +1,6 @@
 //! Lookup of one node by its id.
 
-use kad_core::{Command, Contact, NodeId, Outcome, QueryStats, UnixTime};
+use kad_core::{Command, Contact, NodeId, QueryStats, UnixTime, outcome};
 use kad_net::peer_record::PeerRecord;
 
 use super::Node;
@@ -28,10 +28,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// As for [`closest`](Self::closest).
     pub async fn find_node(&self, id: NodeId) -> Result<Option<NodeAddresses<A>>, NodeError> {
-        let (outcome, effort) = self.inner.engine.ask(Command::Locate { id }).await?;
-        let Outcome::Located { closest, peer_record } = outcome else {
-            return Err(NodeError::Stopped);
-        };
+        let (outcome::Located { closest, peer_record }, effort) =
+            self.inner.engine.ask(Command::Locate { id }).await?;
         let contact = closest.into_iter().find(|contact| contact.id == id);
         let scope = self.inner.scope;
         let read = peer_record.and_then(|record| Some((PeerRecord::of(&record, scope)?, record.expiry())));

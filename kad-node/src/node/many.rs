@@ -13,7 +13,7 @@ mod bulks;
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{
-    Command, Key, Keypair, Kind, Outcome, Placement, QueryId, QueryStats, Read, Record, RecordError,
+    Command, Key, Keypair, Kind, Placement, QueryId, QueryStats, Read, Record, RecordError, outcome,
 };
 use kad_net::WireAddress;
 
@@ -291,9 +291,8 @@ impl<A: WireAddress> Node<A> {
             pin: options.pin,
         };
         let (query, placements, effort) = match self.inner.engine.query(command).await {
-            Ok((query, Outcome::StoredMany { placements }, effort)) => (query, placements, effort),
-            answer => {
-                let error = answer.err().unwrap_or(NodeError::Stopped);
+            Ok((query, outcome::StoredMany { placements }, effort)) => (query, placements, effort),
+            Err(error) => {
                 let failed = |(position, record): Numbered| KeyOutcome {
                     position,
                     key: record.key(),

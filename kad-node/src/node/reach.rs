@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_core::{Command, Contact, Outcome};
+use kad_core::{Command, Contact, outcome};
 
 use super::Node;
 
@@ -43,10 +43,8 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     async fn seen_by(&self, contact: Contact<A>) -> Option<A> {
         let pong = self.inner.engine.ask(Command::Ping { contact });
-        match tokio::time::timeout(PATIENCE, pong).await.ok()?.ok()? {
-            (Outcome::Pong { observed, .. }, _) => Some(observed),
-            _ => None,
-        }
+        let (outcome::Pong { observed, .. }, _) = tokio::time::timeout(PATIENCE, pong).await.ok()?.ok()?;
+        Some(observed)
     }
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kad_core::record::immutable_key;
 use kad_core::{
-    Command, Contact, Content, Holder, Key, Keypair, Kind, NodeId, Outcome, QueryStats, Read, Record,
-    UnixTime, Verdict,
+    Command, Contact, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, UnixTime,
+    Verdict, outcome,
 };
 use kad_net::wire::announcement::announced;
 
@@ -202,15 +202,9 @@ impl<A: kad_net::WireAddress> Node<A> {
                 "the key is on the deny-list of this node",
             )));
         }
-        match self
-            .inner
-            .engine
-            .ask(Command::FindValue { key, kind, read })
-            .await?
-        {
-            (Outcome::Found { records, holders }, effort) => Ok((records, holders, effort)),
-            _ => Err(NodeError::Stopped),
-        }
+        let command = Command::FindValue { key, kind, read };
+        let (outcome::Found { records, holders }, effort) = self.inner.engine.ask(command).await?;
+        Ok((records, holders, effort))
     }
 
     pub(super) async fn store(&self, record: Record, options: PutOptions) -> Result<Stored<A>, NodeError> {
@@ -239,19 +233,13 @@ impl<A: kad_net::WireAddress> Node<A> {
                 false => replicas.of(self.inner.write_quorum).max(options.quorum),
             },
         };
-        let (
-            query,
-            Outcome::Stored {
-                holders,
-                local,
-                pinned,
-                refused,
-            },
-            effort,
-        ) = self.inner.engine.query(command).await?
-        else {
-            return Err(NodeError::Stopped);
-        };
+        let (query, stored, effort) = self.inner.engine.query(command).await?;
+        let outcome::Stored {
+            holders,
+            local,
+            pinned,
+            refused,
+        } = stored;
         let stored = Stored {
             key,
             holders,

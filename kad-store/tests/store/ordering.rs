@@ -207,9 +207,9 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
         })
     };
     same(
-        &swap(2, 0),
+        &swap(2, 1),
         &Verdict::Stored,
-        "version 0 is expected where nothing is held",
+        "a holder that has missed the expected version catches up",
     );
     same(
         &swap(3, 0),
@@ -226,11 +226,6 @@ pub(super) fn expected(samples: &Samples, open: Open<'_>) {
         &store.flushed(&version(3)).raw,
         version(3).as_raw(),
         "a conflict changes nothing",
-    );
-    same(
-        &swap(8, 7),
-        &Verdict::Stored,
-        "a holder that has missed versions catches up",
     );
 }
 

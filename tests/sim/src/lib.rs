@@ -17,7 +17,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use kad_core::{Command, Config, Duration, Kind, Outcome, Read, Record};
+//! use kad_core::{Command, Config, Duration, Kind, outcome, Read, Record};
 //! use kad_sim::{Growth, Links, Site, World, check};
 //!
 //! /// How many of 20 values are still found after each of 200 nodes has died with this probability?
@@ -41,7 +41,7 @@
 //!     let is_found = |key| {
 //!         let (node, read) = (world.anyone(), Read::First);
 //!         let (outcome, _) = world.ask(node, Command::FindValue { key, kind: Kind::Immutable, read });
-//!         matches!(outcome, Ok(Outcome::Found { records, .. }) if !records.is_empty())
+//!         matches!(outcome, Ok(outcome::Found { records, .. }) if !records.is_empty())
 //!     };
 //!     keys.into_iter().map(is_found).filter(|&found| found).count()
 //! }

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::{
-    Command, Duration, Instant, Outcome, QueryError, QueryId, QueryStats, Record, Slot, UnixTime,
-};
+use kad_core::{Command, Duration, Event, Instant, Outcome, QueryId, QueryStats, Record, Slot, UnixTime};
 
 use crate::{Happening, Place, World};
 
@@ -15,10 +13,18 @@ pub struct Done<T> {
     pub node: usize,
     /// What the experiment noted when it began.
     pub note: T,
-    /// The outcome; `None` if the node went down first.
-    pub outcome: Option<Result<Outcome<Place>, QueryError>>,
+    /// The event that ended it; `None` if the node went down first.
+    pub event: Option<Event<Place>>,
     /// The cost of the query.
     pub effort: QueryStats,
+}
+
+impl<T> Done<T> {
+    /// The outcome, if the query has succeeded.
+    #[must_use]
+    pub fn outcome<O: Outcome<Place>>(&self) -> Option<O> {
+        self.event.clone()?.finished()?.result.ok()
+    }
 }
 
 /// A node looks up a random point.
@@ -110,19 +116,16 @@ pub fn drive<T>(
         while let Some(happening) = world.next(until) {
             match happening {
                 Happening::Finished {
-                    query,
-                    outcome,
-                    effort,
-                    ..
+                    query, event, effort, ..
                 } => {
                     if let Some((node, note)) = under_way.remove(&query) {
-                        let outcome = Some(outcome);
+                        let event = Some(event);
                         end(
                             world,
                             Done {
                                 node,
                                 note,
-                                outcome,
+                                event,
                                 effort,
                             },
                         );
@@ -142,7 +145,7 @@ pub fn drive<T>(
                                 Done {
                                     node,
                                     note,
-                                    outcome: None,
+                                    event: None,
                                     effort,
                                 },
                             );

@@ -54,7 +54,7 @@ mod tests {
             pin: true,
             enough: usize::MAX,
         };
-        let _ = world.ask(0, command);
+        let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
         world.run_for(Duration::from_secs(kept));
         world.kill(0);
         world.run_for(Duration::from_secs(after));

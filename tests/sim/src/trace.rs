@@ -1,6 +1,6 @@
 //! A running hash of all events.
 
-use kad_core::{Difference, Found, Outcome, QueryError, Request, Response, Segment};
+use kad_core::{Difference, Event, Finished, Found, Request, Response, Segment, outcome};
 
 use crate::Place;
 
@@ -114,35 +114,57 @@ impl Trace {
         }
     }
 
-    pub(crate) fn outcome(&mut self, outcome: Result<&Outcome<Place>, &QueryError>) {
-        let Ok(outcome) = outcome else {
-            return self.fold(11);
-        };
-        match outcome {
-            Outcome::Closest(closest) => {
+    pub(crate) fn outcome(&mut self, event: &Event<Place>) {
+        match event {
+            Event::Closest(Finished {
+                result: Ok(outcome::Closest(closest)),
+                ..
+            }) => {
                 for contact in closest {
                     self.fold(contact.id.to_key().to_limbs()[0]);
                 }
             }
-            Outcome::Located { closest, peer_record } => {
+            Event::Located(Finished {
+                result: Ok(outcome::Located { closest, peer_record }),
+                ..
+            }) => {
                 self.fold(17 ^ peer_record.as_ref().map_or(0, |record| record.seq()));
                 for contact in closest {
                     self.fold(contact.id.to_key().to_limbs()[0]);
                 }
             }
-            Outcome::Found { records, holders } => self.fold((records.len() << 16 | holders.len()) as u64),
-            Outcome::Stored { holders, refused, .. } => {
+            Event::Found(Finished {
+                result: Ok(outcome::Found { records, holders }),
+                ..
+            }) => self.fold((records.len() << 16 | holders.len()) as u64),
+            Event::Stored(Finished {
+                result: Ok(outcome::Stored { holders, refused, .. }),
+                ..
+            }) => {
                 self.fold((refused.len() << 16 | holders.len()) as u64);
             }
-            Outcome::StoredMany { placements } => {
+            Event::StoredMany(Finished {
+                result: Ok(outcome::StoredMany { placements }),
+                ..
+            }) => {
                 let copies: usize = placements.iter().map(|placement| placement.holders.len()).sum();
                 self.fold((copies << 16 | placements.len()) as u64);
             }
-            Outcome::Bootstrapped { contacts } => self.fold(*contacts as u64),
-            Outcome::Pong { .. } => self.fold(10),
-            Outcome::HandedOff { records } => self.fold(15 ^ records << 8),
-            Outcome::Contacts { closer, .. } => self.fold(12 ^ closer.len() as u64),
-            _ => self.fold(18),
+            Event::Bootstrapped(Finished {
+                result: Ok(outcome::Bootstrapped { contacts }),
+                ..
+            }) => self.fold(*contacts as u64),
+            Event::Pong(Finished { result: Ok(_), .. }) => self.fold(10),
+            Event::HandedOff(Finished {
+                result: Ok(outcome::HandedOff { records }),
+                ..
+            }) => self.fold(15 ^ records << 8),
+            Event::Contacts(Finished {
+                result: Ok(outcome::Contacts { closer, .. }),
+                ..
+            }) => self.fold(12 ^ closer.len() as u64),
+            // The query has failed.
+            _ => self.fold(11),
         }
     }
 }

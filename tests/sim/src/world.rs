@@ -23,9 +23,9 @@ mod wires;
 use std::sync::Arc;
 
 use kad_core::{
-    Command, Config, Contact, Duration, Failure, Input, Instant, Kademlia, NetworkId, NodeId, Now, Outbox,
-    Outcome, Parameters, QueryError, QueryId, QueryStats, Request, RequestId, Response, Rules, StoreId,
-    StoreOp, StoreReply, UnixTime,
+    Command, Config, Contact, Duration, Event, Failure, Input, Instant, Kademlia, NetworkId, NodeId, Now,
+    Outbox, Outcome, Parameters, QueryError, QueryId, QueryStats, Request, RequestId, Response, Rules,
+    StoreId, StoreOp, StoreReply, UnixTime,
 };
 
 use self::access::{Access, Crossing};
@@ -165,10 +165,10 @@ pub enum Happening {
     Finished {
         /// The node that ran it.
         node: usize,
-        /// The id of the query.
+        /// The id of the query in the world.
         query: QueryId,
-        /// The outcome.
-        outcome: Result<Outcome<Place>, QueryError>,
+        /// The event that ended it, with the outcome.
+        event: Event<Place>,
         /// The cost of the query.
         effort: QueryStats,
     },
@@ -270,21 +270,19 @@ impl World {
     /// Gives a node a command and runs the world until it finishes, discarding other notifications.
     ///
     /// # Panics
-    /// If the node is not up, or goes down meanwhile.
-    pub fn ask(
+    /// If the node is not up or goes down meanwhile, or if `T` is not the outcome of this command.
+    pub fn ask<T: Outcome<Place>>(
         &mut self,
         node: usize,
         command: Command<Place>,
-    ) -> (Result<Outcome<Place>, QueryError>, QueryStats) {
+    ) -> (Result<T, QueryError>, QueryStats) {
         let asked = self.command(node, command);
         loop {
             match self.next(Instant::MAX) {
-                Some(Happening::Finished {
-                    query,
-                    outcome,
-                    effort,
-                    ..
-                }) if query == asked => return (outcome, effort),
+                Some(Happening::Finished { query, event, .. }) if query == asked => {
+                    let finished = event.finished().expect("the outcome of this command");
+                    return (finished.result, finished.stats);
+                }
                 Some(Happening::Down { node: down }) => {
                     assert_ne!(down, node, "the node that asks went down");
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Outcome};
+use kad_core::{Command, Config, Duration, outcome};
 use kad_net::nat::model::{KINDS, Kind};
 use kad_sim::nat::{Front, Role, RoleChoice, meets_directly};
 use kad_sim::{Links, Site, World};
@@ -53,7 +53,7 @@ fn answers(world: &mut World, by: usize, to: usize) -> bool {
     let contact = world.contact(to);
     matches!(
         world.ask(by, Command::Ping { contact }).0,
-        Ok(Outcome::Pong { .. })
+        Ok(outcome::Pong { .. })
     )
 }
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     Command, Config, Duration, Event, Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
     NodeId, Outcome, Output, Parameters, QueryError, QueryId, QueryStats, Read, Record, Request, Response,
-    Rules, StoreReply, UnixTime, Verdict,
+    Rules, StoreReply, UnixTime, Verdict, outcome,
 };
 
 const CONTACTS: u64 = 40;
@@ -32,7 +32,7 @@ struct Bench {
     /// When the uplink is free again.
     free: Instant,
     pings: Vec<NodeId>,
-    ended: BTreeMap<QueryId, (Result<Outcome<u32>, QueryError>, QueryStats)>,
+    ended: BTreeMap<QueryId, Event<u32>>,
 }
 
 impl Bench {
@@ -60,7 +60,7 @@ impl Bench {
         };
         for _ in 0..10 {
             for n in 1..=CONTACTS {
-                let _ = bench.run(Command::Ping { contact: contact(n) });
+                let _ = bench.run::<outcome::Pong<_>>(Command::Ping { contact: contact(n) });
             }
         }
         assert_eq!(bench.machine.table().len() as u64, CONTACTS);
@@ -69,14 +69,15 @@ impl Bench {
     }
 
     /// What came of a command.
-    fn run(&mut self, command: Command<u32>) -> (Result<Outcome<u32>, QueryError>, QueryStats) {
+    fn run<T: Outcome<u32>>(&mut self, command: Command<u32>) -> (Result<T, QueryError>, QueryStats) {
         let query = self.machine.query(self.now, command, &mut self.out);
         self.carry_out();
         loop {
             if let Some(ended) = self.ended.remove(&query) {
-                return ended;
+                let ended = ended.finished().expect("the outcome of this command");
+                return (ended.result, ended.stats);
             }
-            let timer = self.machine.poll_timeout().expect("there is always upkeep");
+            let timer = self.machine.next_deadline();
             match self.coming.first_key_value() {
                 Some((&(at, _), _)) if at <= timer => {
                     let (_, input) = self.coming.pop_first().expect("it was there");
@@ -154,12 +155,8 @@ impl Bench {
                     let input = Input::Response { id, response, rtt };
                     self.coming.insert((left + took, id.0), input);
                 }
-                Output::Event(Event::QueryFinished {
-                    query,
-                    outcome,
-                    effort,
-                }) => {
-                    self.ended.insert(query, (outcome, effort));
+                Output::Event(event) => {
+                    self.ended.extend(event.ended().map(|ended| (ended.query, event)));
                 }
                 Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
@@ -184,7 +181,7 @@ impl Bench {
             pin: false,
             enough,
         });
-        let Ok(Outcome::Stored { holders, .. }) = outcome else {
+        let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
         (holders.iter().map(|holder| holder.id).collect(), effort.took)
@@ -348,7 +345,7 @@ fn one_question_to_a_suspect_waits_as_long_as_ever() {
     bench.dead.insert(ids[0]);
     bench.put(b"one");
     let contact = *bench.machine.table().get(ids[0]).expect("kept").contact;
-    let (outcome, effort) = bench.run(Command::Ask { contact, target: key });
+    let (outcome, effort) = bench.run::<outcome::Contacts<_>>(Command::Ask { contact, target: key });
     assert!(outcome.is_err(), "{outcome:?}");
     assert!(effort.took > 2 * late(), "{effort:?}");
 }
@@ -386,7 +383,7 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
 fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
     let mut bench = Bench::new();
     bench.uplink = Some(Duration::from_secs(100_000));
-    let (outcome, effort) = bench.run(Command::Store {
+    let (outcome, effort) = bench.run::<outcome::Stored<_>>(Command::Store {
         record: record(b"one"),
         expected: None,
         pin: false,
@@ -412,7 +409,7 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
     let (kind, read) = (Kind::Immutable, Read::First);
     let (outcome, effort) = bench.run(Command::FindValue { key, kind, read });
     assert!(
-        matches!(&outcome, Ok(Outcome::Found { records, .. }) if records.len() == 1),
+        matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
         "{outcome:?} {effort:?}"
     );
 }
@@ -424,7 +421,7 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
     let ids = nearest(target);
     bench.dead.extend([ids[0], ids[5]]);
     let (outcome, effort) = bench.run(Command::FindNode { target });
-    let Ok(Outcome::Closest(closest)) = outcome else {
+    let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
     let living = ids.iter().filter(|id| !bench.dead.contains(id)).take(K);

@@ -68,10 +68,16 @@ fn stored(task: &mut Publish<u32>, n: u32) {
 }
 
 fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
-    match task.outcome(None, 0, Duration::ZERO) {
-        Some(Outcome::StoredMany { placements }) => placements,
-        other => panic!("{other:?}"),
-    }
+    let end = QueryEnd {
+        query: crate::QueryId(0),
+        stats: crate::QueryStats::default(),
+        contacts: 0,
+        error: crate::QueryError::Unanswered,
+    };
+    let Some(Event::StoredMany(finished)) = task.event(None, &end) else {
+        panic!("no event")
+    };
+    finished.result.expect("some node has answered").placements
 }
 
 #[test]

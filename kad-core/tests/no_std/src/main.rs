@@ -83,6 +83,7 @@ extern "C" fn main() -> i32 {
     let command = Command::Bootstrap { contacts };
     machine.query(now, command, &mut outbox);
     let asks = matches!(outbox.pop(), Some(Output::Request { to, .. }) if to.id == peer);
+    let waits = matches!(outbox.pop(), Some(Output::Deadline(at)) if at > now.monotonic);
     let from = Contact::new(peer, 2);
     let (client_mode, reply_to, request) = (true, ReplyId(1), Request::Ping);
     machine.handle(
@@ -101,5 +102,5 @@ extern "C" fn main() -> i32 {
     let rules = Rules::new(NetworkId::new("no std", &parameters), &parameters);
     let frame = Codec::new(rules, Scope::Any).encode_request(now.unix, false, &Request::Ping);
     let encodes = frame.is_ok_and(|frame| !frame.is_empty());
-    i32::from(!(asks && answers && encodes && machine.poll_timeout().is_some()))
+    i32::from(!(asks && answers && encodes && waits))
 }

@@ -19,7 +19,7 @@ fn leg(n: u64) -> SocketAddr {
 }
 
 fn relay(config: RelayConfig) -> Relay {
-    Relay::new(config, &[5; 32], at(0))
+    Relay::new(config, &[5; 32])
 }
 
 fn tell(relay: &mut Relay, millis: u64, event: Event) -> Vec<Action> {

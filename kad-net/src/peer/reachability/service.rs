@@ -139,9 +139,7 @@ impl Driver {
         if let Some(mut relay) = config.relay {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
             relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
-            network
-                .sideband
-                .serve_relay(Relay::new(relay, &seed, network.now()));
+            network.sideband.serve_relay(Relay::new(relay, &seed));
         }
         let agent = AgentConfig {
             scope: config.scope,

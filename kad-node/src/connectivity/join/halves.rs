@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use kad_core::{Command, Contact, NodeId, Outcome};
+use kad_core::{Command, Contact, NodeId, outcome};
 use kad_net::{Transport, WireAddress};
 
 use super::Joiner;
@@ -47,7 +47,7 @@ pub(crate) async fn merge_with<A: WireAddress>(
         contact: contact.clone(),
         target: own.to_key(),
     };
-    let (Ok(Outcome::Contacts { closer, .. }), Some(known)) =
+    let (Ok(outcome::Contacts { closer, .. }), Some(known)) =
         (engine.ask(ask).await, engine.contacts().await)
     else {
         return;

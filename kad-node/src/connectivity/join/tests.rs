@@ -1,4 +1,4 @@
-use kad_core::{Command, Keypair, Outcome, QueryId, QueryStats};
+use kad_core::{Command, Event, Finished, Keypair, QueryId, QueryStats, outcome};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -69,12 +69,13 @@ impl Bench {
                 answer,
             } => {
                 self.table_state.send_replace(TableState::Joined);
-                let outcome = Outcome::Bootstrapped {
-                    contacts: contacts.len(),
+                let contacts = contacts.len();
+                let finished = Finished {
+                    query: QueryId(0),
+                    result: Ok(outcome::Bootstrapped { contacts }),
+                    stats: QueryStats::default(),
                 };
-                answer
-                    .send((QueryId(0), Ok(outcome), QueryStats::default()))
-                    .unwrap();
+                answer.send(Event::Bootstrapped(finished)).unwrap();
             }
             _ => panic!("not a bootstrap query"),
         }
@@ -151,8 +152,12 @@ async fn a_new_relay_ends_the_pause_between_attempts() {
         let Some(DriverCommand::Query { answer, .. }) = bench.orders.recv().await else {
             panic!("no query")
         };
-        let failed = Err(kad_core::QueryError::Unanswered);
-        answer.send((QueryId(0), failed, QueryStats::default())).unwrap();
+        let failed = Finished {
+            query: QueryId(0),
+            result: Err(kad_core::QueryError::Unanswered),
+            stats: QueryStats::default(),
+        };
+        answer.send(Event::Bootstrapped(failed)).unwrap();
     }
     let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
     bench

@@ -16,10 +16,10 @@ use kad_net::wire::Scope;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep_until, timeout};
 
+use crate::private;
 use crate::clock::Clock;
 use crate::error::JoinError;
 use crate::peer::Peer;
-use crate::private;
 
 const FAMILIES: [Family; 2] = [Family::V4, Family::V6];
 
@@ -204,14 +204,14 @@ async fn drive(
     // The clients limit their operations.
     let mut running = BTreeMap::new();
     loop {
-        let due = clients.iter().filter_map(Client::poll_timeout).min();
+        let due = clients[0].poll_timeout().min(clients[1].poll_timeout());
         tokio::select! {
             biased;
             operation = operations.recv() => {
                 let Some(Operation { family, start, answers }) = operation else { return };
                 running.insert((family, start(&mut clients[index(family)], clock.now())), answers);
             }
-            () = sleep_until(clock.at(due.unwrap_or_default())), if due.is_some() => {
+            () = sleep_until(clock.at(due)) => {
                 clients.iter_mut().for_each(|client| client.handle_timeout(clock.now()));
             }
             (from, datagram) = socket.receive() => {

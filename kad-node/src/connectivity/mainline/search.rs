@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use kad_core::mainline::{Answer, Id, Item};
-use kad_core::{Command, Contact, Keypair, NodeId, PublicKey};
+use kad_core::{Contact, Keypair, NodeId, PublicKey};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
@@ -406,7 +406,7 @@ impl<A: WireAddress> Search<A> {
     /// Servers behind NATs reach each other only while packets flow between them.
     async fn keep_mappings(&self) {
         let contacts = self.engine.contacts().await.unwrap_or_default();
-        let ping = |contact| self.engine.ask(Command::Ping { contact });
+        let ping = |contact| self.engine.ping(contact);
         join_all(
             contacts
                 .into_iter()
@@ -453,7 +453,7 @@ impl<A: WireAddress> Search<A> {
         tracing::debug!(%address, %id, "met a member through the Mainline DHT");
         if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address)) {
             match self.is_alone() {
-                true => drop(self.engine.ask(Command::Ping { contact }).await),
+                true => drop(self.engine.ping(contact).await),
                 false => merge_with(&self.engine, self.transport.local().id, contact).await,
             }
         }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Outcome};
 use kad_net::{Transport, WireAddress as _};
 use tokio::sync::watch;
 
@@ -30,11 +29,7 @@ impl<T: Transport> Dial for Arc<Host<T>> {
         let is_alone = *self.table_state.borrow() == TableState::Empty;
         match is_alone {
             true => self.engine.bootstrap(vec![contact]).await.is_ok(),
-            // A node that answers becomes a contact, if the routing table has space.
-            false => {
-                let answer = self.engine.ask(Command::Ping { contact }).await;
-                matches!(answer, Ok(Outcome::Pong { .. }))
-            }
+            false => self.engine.ping(contact).await,
         }
     }
 }

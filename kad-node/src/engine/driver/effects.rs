@@ -56,6 +56,7 @@ impl<T: Transport> Driver<T> {
                 }
                 Output::Store { id, op } => self.store(now, id, op),
                 Output::Event(event) => self.emit(event),
+                Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
             }
         }
     }
@@ -217,18 +218,14 @@ impl<T: Transport> Driver<T> {
     }
 
     fn emit(&mut self, event: Event<T::Address>) {
-        match event {
-            Event::QueryFinished {
-                query,
-                outcome,
-                effort,
-            } => {
-                if let Some(answer) = self.queries.remove(&query) {
-                    // The caller may have dropped the future.
-                    let _ = answer.send((query, outcome, effort));
-                }
-                return;
+        if let Some(ended) = event.ended() {
+            if let Some(answer) = self.queries.remove(&ended.query) {
+                // The caller may have dropped the future.
+                let _ = answer.send(event);
             }
+            return;
+        }
+        match event {
             Event::Joined { contacts } => {
                 // A node joins again after a change of network, and to heal a partition.
                 match self.parts.table_state.send_replace(TableState::Joined) {

@@ -11,7 +11,7 @@ mod walkers;
 use std::sync::Arc;
 
 use kad_core::table::ClosestScratch;
-use kad_core::{Command, Config, Duration, Key, Outcome, Parameters};
+use kad_core::{Command, Config, Duration, Key, Parameters, outcome};
 
 use self::walkers::{Perfect, Tables, arrive};
 use super::{Experiment, Setup, node_bytes};
@@ -253,8 +253,8 @@ fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
         (asker, command, target)
     };
     drive(world, count, 500.0, begin, |_, done| {
-        let found = match &done.outcome {
-            Some(Ok(Outcome::Closest(closest))) => closest.iter().any(|contact| contact.id == done.note),
+        let found = match done.outcome() {
+            Some(outcome::Closest(closest)) => closest.iter().any(|contact| contact.id == done.note),
             _ => false,
         };
         round.found.push(if found { 100.0 } else { 0.0 });

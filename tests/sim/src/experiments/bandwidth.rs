@@ -13,7 +13,7 @@ mod settings;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kad_core::{Command, Duration, Instant, Key, NodeId, Outcome, QueryId, QueryStats};
+use kad_core::{Command, Duration, Event, Finished, Instant, Key, NodeId, QueryId, QueryStats};
 use rand_distr::Exp1;
 
 use self::settings::{SETTINGS, Setting};
@@ -165,14 +165,13 @@ impl Load {
         while let Some(happening) = world.next(until) {
             match happening {
                 Happening::Finished {
-                    query,
-                    outcome,
-                    effort,
-                    ..
+                    query, event, effort, ..
                 } => {
                     if let Some((node, target)) = self.under_way.remove(&query) {
-                        let found = match outcome {
-                            Ok(Outcome::Closest(closest)) => closest.first().map(|contact| contact.id),
+                        let found = match event {
+                            Event::Closest(Finished {
+                                result: Ok(closest), ..
+                            }) => closest.0.first().map(|contact| contact.id),
                             _ => None,
                         };
                         let truth = nearest_other(world, node, target);

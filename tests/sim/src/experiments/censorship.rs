@@ -9,7 +9,7 @@ mod sybils;
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Contact, Content, Duration, Key, Kind, Outcome, Read, Record, ReplicaClass};
+use kad_core::{Command, Config, Contact, Content, Duration, Key, Kind, Read, Record, ReplicaClass, outcome};
 
 use self::sybils::{Behaviour, PAUSE, Sybils, ground};
 use super::{Experiment, Setup, node_bytes};
@@ -301,7 +301,7 @@ fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut
         )
     };
     drive(world, READERS * records.len(), 50.0, read, |_, done| {
-        let found = matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
+        let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
         round.found.push(if found { 100.0 } else { 0.0 });
         round.requests.push(f64::from(done.effort.requests));
     });

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Record, Slot};
+use kad_core::{Command, Config, Duration, Record, Slot, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Chart, Curve, Report, Row, Target};
@@ -123,7 +123,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
             pin: false,
             enough: usize::MAX,
         };
-        let _ = world.ask(writer, command);
+        let _ = world.ask::<outcome::Stored<_>>(writer, command);
     }
     let before = world.traffic();
     world.churn(Sessions::ipfs());

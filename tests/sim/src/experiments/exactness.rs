@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Contact, Duration, Key, Outcome};
+use kad_core::{Command, Config, Contact, Duration, Key, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;
@@ -124,13 +124,13 @@ impl Look {
         };
         drive(world, count, 100.0, begin, |world, done| {
             let truth = nearest_others(world, world.contact(done.node), done.note, k);
-            match done.outcome {
-                Some(Ok(Outcome::Closest(found))) => {
+            match done.outcome() {
+                Some(outcome::Closest(found)) => {
                     let right = found.iter().filter(|contact| truth.contains(contact)).count();
                     self.overlap.push(100.0 * right as f64 / truth.len() as f64);
                     self.exact.push(percent(found == truth));
                 }
-                Some(_) => {
+                None if done.event.is_some() => {
                     self.overlap.push(0.0);
                     self.exact.push(0.0);
                 }

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Record, ReplicaClass, Slot};
+use kad_core::{Command, Config, Content, Duration, Record, ReplicaClass, Slot, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Report, Row, Target};
@@ -145,7 +145,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
             enough: usize::MAX,
         };
         let writer = world.anyone();
-        let _ = world.ask(writer, command);
+        let _ = world.ask::<outcome::Stored<_>>(writer, command);
         slot
     };
     (0..count).map(store).collect()

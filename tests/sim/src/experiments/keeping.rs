@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Content, Duration, Record, ReplicaClass, Slot};
+use kad_core::{Command, Config, Content, Duration, Record, ReplicaClass, Slot, outcome};
 use kad_net::line::Line;
 
 use super::{Experiment, Setup, node_bytes};
@@ -113,6 +113,6 @@ fn publish(world: &mut World, keeper: usize) -> Slot {
         pin: true,
         enough: usize::MAX,
     };
-    let _ = world.ask(keeper, command);
+    let _ = world.ask::<outcome::Stored<_>>(keeper, command);
     slot
 }

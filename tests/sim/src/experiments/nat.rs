@@ -15,7 +15,7 @@ mod tables;
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Kind as RecordKind, Outcome, Read};
+use kad_core::{Command, Config, Duration, Kind as RecordKind, Read, outcome};
 use kad_net::nat::model::Kind;
 
 use self::tables::Watch;
@@ -206,7 +206,7 @@ fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) 
     };
     drive(world, lookups(setup.nodes), PER_SECOND, begin, |world, done| {
         let truth = world.closest_to_others(done.node, done.note, k);
-        let right = matches!(&done.outcome, Some(Ok(Outcome::Closest(closest))) if *closest == truth);
+        let right = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == truth);
         exact.push(if right { 100.0 } else { 0.0 });
         requests.push(f64::from(done.effort.requests));
     });
@@ -234,8 +234,7 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         (asker(world), Command::FindValue { key, kind, read }, ())
     };
     drive(world, count, PER_SECOND, get, |_, done| {
-        let is_there =
-            matches!(done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
+        let is_there = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
         found.push(if is_there { 100.0 } else { 0.0 });
     });
     report.push(Row::new("read-only nodes: values found", "%", found.mean()).target(Target::AtLeast(99.9)));

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Key, Kind, Outcome, Read, Slot};
+use kad_core::{Command, Config, Duration, Key, Kind, Read, Slot, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, look_up_anywhere, put_anywhere};
@@ -153,7 +153,7 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
         },
         |_, done| {
             let told =
-                matches!(&done.outcome, Some(Ok(Outcome::Stored { holders, .. })) if holders.len() >= enough);
+                matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
             round.done.push(if told { 100.0 } else { 0.0 });
             round.took.push(done.effort.took.as_secs_f64() * 1000.0);
         },
@@ -180,7 +180,7 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
 fn classic_cost(world: &mut World, count: usize) -> f64 {
     let mut requests = Samples::default();
     drive(world, count, PER_SECOND, look_up_anywhere, |_, done| {
-        if let Some(Ok(Outcome::Closest(closest))) = &done.outcome {
+        if let Some(outcome::Closest(closest)) = done.outcome() {
             requests.push(f64::from(done.effort.requests) + closest.len() as f64);
         }
     });
@@ -199,8 +199,7 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
             (world.anyone(), Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
-            let found =
-                matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
+            let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
             round.done.push(if found { 100.0 } else { 0.0 });
             round.took.push(done.effort.took.as_secs_f64() * 1000.0);
         },

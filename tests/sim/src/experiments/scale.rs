@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Instant as Wall;
 
-use kad_core::{Command, Config, Duration, Outcome, Parameters};
+use kad_core::{Command, Config, Duration, Parameters, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;
@@ -70,7 +70,7 @@ fn run(setup: &Setup<'_>) -> Report {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let found = matches!(done.outcome, Some(Ok(Outcome::Closest(closest))) if closest == done.note);
+            let found = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
             exact.push(if found { 100.0 } else { 0.0 });
             requests.push(f64::from(done.effort.requests));
         },

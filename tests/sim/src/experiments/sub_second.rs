@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use kad_core::{Command, Config, Duration, Key, Kind, Outcome, QueryStats, Read};
+use kad_core::{Command, Config, Duration, Key, Kind, QueryStats, Read, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::load::{drive, put_anywhere};
@@ -184,8 +184,7 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
             (reader, Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
-            let found =
-                matches!(&done.outcome, Some(Ok(Outcome::Found { records, .. })) if !records.is_empty());
+            let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
             round.add(found, &done.effort);
         },
     );
@@ -205,7 +204,7 @@ fn look_up(world: &mut World, count: usize) -> Round {
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
-            let exact = matches!(done.outcome, Some(Ok(Outcome::Closest(closest))) if closest == done.note);
+            let exact = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
             round.add(exact, &done.effort);
         },
     );

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Command, Duration, Instant, Key, Kind, Outcome, QueryId, QueryStats, Read, Record};
+use kad_core::{
+    Command, Duration, Event, Finished, Instant, Key, Kind, QueryId, QueryStats, Read, Record, outcome,
+};
 
 use super::Scenario;
 use crate::report::{Chart, Curve, Report, Row, Samples};
@@ -204,13 +206,10 @@ impl Driver {
     pub(super) fn on(&mut self, world: &World, happening: Happening) {
         match happening {
             Happening::Finished {
-                query,
-                outcome,
-                effort,
-                ..
+                query, event, effort, ..
             } => {
                 if let Some(asked) = self.asked.remove(&query) {
-                    self.finished(world, &asked, outcome.as_ref().ok(), &effort);
+                    self.finished(world, &asked, event, &effort);
                 }
             }
             Happening::Down { node } => {
@@ -227,16 +226,14 @@ impl Driver {
         }
     }
 
-    fn finished(
-        &mut self,
-        world: &World,
-        asked: &Asked,
-        outcome: Option<&Outcome<crate::Place>>,
-        effort: &QueryStats,
-    ) {
+    fn finished(&mut self, world: &World, asked: &Asked, event: Event<crate::Place>, effort: &QueryStats) {
         match asked.what {
             What::Lookup(target) if asked.measured => {
-                let Some(Outcome::Closest(found)) = outcome else {
+                let Event::Closest(Finished {
+                    result: Ok(outcome::Closest(found)),
+                    ..
+                }) = event
+                else {
                     return self.lookups.end(false, effort);
                 };
                 self.lookups.end(!found.is_empty(), effort);
@@ -244,14 +241,16 @@ impl Driver {
                 let mut truth = world.serving().closest(target, self.k + 1);
                 truth.retain(|contact| contact.id != me);
                 truth.truncate(self.k);
-                self.exact += u64::from(*found == truth);
+                self.exact += u64::from(found == truth);
                 let hits = truth.iter().filter(|contact| found.contains(contact)).count();
                 self.overlap.push(hits as f64 / truth.len().max(1) as f64);
             }
             What::Lookup(_) => {}
             What::Put(key) => {
-                let holders = match outcome {
-                    Some(Outcome::Stored { holders, .. }) => holders.len(),
+                let holders = match event {
+                    Event::Stored(Finished {
+                        result: Ok(stored), ..
+                    }) => stored.holders.len(),
                     _ => 0,
                 };
                 if holders > 0 {
@@ -263,7 +262,7 @@ impl Driver {
                 }
             }
             What::Get if asked.measured => {
-                let found = matches!(outcome, Some(Outcome::Found { records, .. }) if !records.is_empty());
+                let found = matches!(event, Event::Found(Finished { result: Ok(found), .. }) if !found.records.is_empty());
                 self.gets.end(found, effort);
             }
             What::Get => {}

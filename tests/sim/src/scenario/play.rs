@@ -1,6 +1,6 @@
 //! Runs the phases of a scenario.
 
-use kad_core::{Command, Duration, Outcome, Record};
+use kad_core::{Command, Duration, Record, outcome};
 
 use super::load::Driver;
 use super::{Life, Load, Partition, Scenario, enemies, tables};
@@ -94,7 +94,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
             enough: usize::MAX,
         };
         let (outcome, _) = world.ask(node, store);
-        if let Ok(Outcome::Stored { holders, .. }) = outcome
+        if let Ok(outcome::Stored { holders, .. }) = outcome
             && !holders.is_empty()
         {
             driver.is_stored(key, world.now().monotonic);

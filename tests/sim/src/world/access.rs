@@ -162,7 +162,7 @@ impl World {
 mod tests {
     use std::sync::Arc;
 
-    use kad_core::{Command, Config, Outcome, Record};
+    use kad_core::{Command, Config, Record, outcome};
 
     use super::*;
     use crate::{Growth, Lines, Links, Site};
@@ -186,7 +186,7 @@ mod tests {
             enough: usize::MAX,
         };
         let (outcome, effort) = world.ask(node, store);
-        let Ok(Outcome::Stored { holders, .. }) = outcome else {
+        let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
         (effort.took.as_secs_f64(), holders.len())

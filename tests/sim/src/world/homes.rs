@@ -278,7 +278,7 @@ impl Home {
             front,
             choice,
             agent: Agent::new(config, vec![SocketAddr::from(([0; 4], PORT))], &seed),
-            relay: Relay::new(relay, &seed, now),
+            relay: Relay::new(relay, &seed),
             contacted: Contacted::default(),
             network: local_network(front, number),
             dialled: BTreeSet::new(),

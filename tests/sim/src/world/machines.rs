@@ -1,6 +1,6 @@
 //! Drives each node's core in virtual time, following the driver contract of `kad-core`.
 
-use kad_core::{Command, Event, Input, Instant, Kademlia, Now, Outbox, Output, QueryId, StoreOp};
+use kad_core::{Command, Event, Finished, Input, Instant, Now, Outbox, Output, QueryId, StoreOp};
 
 use super::calls::CallId;
 use super::nodes::Mind;
@@ -15,10 +15,9 @@ impl World {
             return; // Another one was armed since.
         }
         node.timer = Instant::MAX;
-        match node.machine().and_then(Kademlia::poll_timeout) {
-            Some(at) if at <= now => self.feed(number, Input::Timeout),
-            Some(_) => self.arm(number),
-            None => {}
+        match node.deadline <= now {
+            true => self.feed(number, Input::Timeout),
+            false => self.arm(number),
         }
     }
 
@@ -93,47 +92,41 @@ impl World {
                 }
             }
             Output::Event(event) => self.on_event(number, event),
+            Output::Deadline(at) => self.nodes[number as usize].deadline = at,
         }
     }
 
     pub(super) fn on_event(&mut self, number: u32, event: Event<Place>) {
-        match event {
-            Event::QueryFinished {
-                query,
-                outcome,
-                effort,
-            } => {
-                let Some(query) = self.queries.remove(&(number, query)) else {
-                    unreachable!("the world starts all queries")
-                };
-                self.trace.fold(query.0);
-                self.trace.outcome(outcome.as_ref());
-                if query.0 >= OWN_QUERY {
-                    self.traffic.joining += u64::from(effort.requests);
-                    if outcome.is_err() {
-                        self.rejoin(number);
-                    }
-                    return;
-                }
-                self.told.push_back(Happening::Finished {
-                    node: number as usize,
-                    query,
-                    outcome,
-                    effort,
-                });
-            }
-            Event::Isolated => self.rejoin(number),
-            _ => {}
+        if event == Event::Isolated {
+            return self.rejoin(number);
         }
-    }
-
-    pub(super) fn arm(&mut self, number: u32) {
-        let node = &mut self.nodes[number as usize];
-        let Some(at) = node.machine().and_then(Kademlia::poll_timeout) else {
+        let Some(Finished { query, result, stats }) = event.ended() else {
             return;
         };
-        if at < node.timer {
-            node.timer = at.max(self.now);
+        let Some(query) = self.queries.remove(&(number, query)) else {
+            unreachable!("the world starts all queries")
+        };
+        self.trace.fold(query.0);
+        self.trace.outcome(&event);
+        if query.0 >= OWN_QUERY {
+            self.traffic.joining += u64::from(stats.requests);
+            if result.is_err() {
+                self.rejoin(number);
+            }
+            return;
+        }
+        self.told.push_back(Happening::Finished {
+            node: number as usize,
+            query,
+            event,
+            effort: stats,
+        });
+    }
+
+    fn arm(&mut self, number: u32) {
+        let node = &mut self.nodes[number as usize];
+        if node.machine().is_some() && node.deadline < node.timer {
+            node.timer = node.deadline.max(self.now);
             self.queue.push_timer(node.timer, number);
         }
     }

@@ -1,7 +1,7 @@
 //! The nodes of a world.
 
 use super::*;
-use kad_core::{Fingerprint, Key, Slot};
+use kad_core::{Fingerprint, Input, Key, Slot};
 
 use crate::Lines;
 use crate::store::TestStore;
@@ -15,6 +15,8 @@ pub(super) struct Node {
     /// Requests that reached it.
     pub(super) served: u32,
     pub(super) timer: Instant,
+    /// The latest deadline of its core.
+    pub(super) deadline: Instant,
     pub(super) config: Arc<Config>,
     /// Whether it is in client mode.
     pub(super) client_mode: bool,
@@ -141,6 +143,7 @@ impl World {
             epoch: 0,
             served: 0,
             timer: Instant::MAX,
+            deadline: Instant::MAX,
             config: Arc::clone(config),
             client_mode: config.client_mode,
             mind,
@@ -179,7 +182,8 @@ impl World {
             self.serving.insert(contact);
         }
         self.rehome(number);
-        self.arm(number);
+        // The first input brings the first deadline.
+        self.feed(number, Input::Timeout);
     }
 
     /// The number of nodes, running or not.

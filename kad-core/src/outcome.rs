@@ -1,0 +1,179 @@
+//! The results of queries: one type for each [`Command`](crate::Command), and the [`Event`](crate::Event) of the same
+//! name has it inside a [`Finished`].
+
+use alloc::vec::Vec;
+
+use crate::record::{Record, Verdict};
+use crate::{Contact, Duration, QueryId, UnixTime};
+
+/// A query that has ended. Each query ends exactly once, unless it is cancelled.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finished<T> {
+    /// The id that [`Kademlia::query`](crate::Kademlia::query) has returned.
+    pub query: QueryId,
+    /// The result.
+    pub result: Result<T, QueryError>,
+    /// The cost.
+    pub stats: QueryStats,
+}
+
+impl<T> Finished<T> {
+    /// The same query with a result of another type.
+    pub(crate) fn with<U>(&self, result: Result<U, QueryError>) -> Finished<U> {
+        let (query, stats) = (self.query, self.stats);
+        Finished { query, result, stats }
+    }
+}
+
+/// The nearest nodes that answered, nearest first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Closest<A>(pub Vec<Contact<A>>);
+
+/// What is known about the addresses of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Located<A> {
+    /// The nearest nodes that answered, nearest first. The node itself comes first if it is in server mode.
+    pub closest: Vec<Contact<A>>,
+    /// The newest version of its peer record that this node and those asked have. It may be a deletion.
+    pub peer_record: Option<Record>,
+}
+
+/// The records under a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Found<A> {
+    /// At most one record, except for providers; none for [`Read::Census`](crate::Read::Census).
+    pub records: Vec<Record>,
+    /// The nodes that reported a replica.
+    pub holders: Vec<Holder<A>>,
+}
+
+/// The verdicts on a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stored<A> {
+    /// The nodes that acknowledged the record.
+    pub holders: Vec<Contact<A>>,
+    /// Whether this node is one of the nearest, and stores a replica itself.
+    pub local: bool,
+    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store has not answered yet.
+    pub pinned: Option<Verdict>,
+    /// The nodes that refused the record, and the reasons.
+    pub refused: Vec<(Contact<A>, Verdict)>,
+}
+
+/// The verdicts on many records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredMany<A> {
+    /// One for each record, in order.
+    pub placements: Vec<Placement<A>>,
+}
+
+/// The routing table after joining.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bootstrapped {
+    /// Contacts in the table.
+    pub contacts: usize,
+}
+
+/// The response to a PING.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pong<A> {
+    /// The wall clock of the peer.
+    pub unix: UnixTime,
+    /// The address of this node as the peer observes it.
+    pub observed: A,
+    /// The time until the response, including that to connect.
+    pub took: Duration,
+}
+
+/// The response of one peer to FIND_NODE.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Contacts<A> {
+    /// The contacts in the response, unchecked; at most [`MAX_CLOSER`](crate::MAX_CLOSER).
+    pub closer: Vec<Contact<A>>,
+    /// The round-trip time from the driver, which excludes that to connect; without one, the time since the request.
+    pub took: Duration,
+}
+
+/// What a leaving node has given to others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HandedOff {
+    /// Records that other nodes lacked and now have.
+    pub records: u64,
+}
+
+/// The result of storing one of many records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Placement<A> {
+    /// The nodes that acknowledged the record.
+    pub holders: Vec<Contact<A>>,
+    /// Whether this node is one of the nearest, and stores a replica itself.
+    pub local: bool,
+    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store has not answered yet.
+    pub pinned: Option<Verdict>,
+    /// The nodes that refused the record, and the reasons.
+    pub refused: Vec<(Contact<A>, Verdict)>,
+    /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
+    /// nodes look like a Sybil cluster, or the query ran out of time.
+    pub alone: bool,
+}
+
+/// A node that reported a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Holder<A> {
+    /// The node; `None` if it is this one.
+    pub contact: Option<Contact<A>>,
+    /// The version it holds.
+    pub seq: u64,
+    /// The digest of its replica.
+    pub digest: [u8; 32],
+}
+
+/// Why a query failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum QueryError {
+    /// The routing table is empty.
+    NoContacts,
+    /// [`Config::max_queries`](crate::Config::max_queries) queries are running.
+    TooMany,
+    /// No peer answered.
+    Unanswered,
+    /// The peer answered, but refused the request or sent an invalid response.
+    Refused,
+    /// The request was not sent: dial limits of the peer's address group are reached, the transport of this node
+    /// failed, or the contact is this node. It says nothing about the peer.
+    NotAsked,
+}
+
+impl core::fmt::Display for QueryError {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        f.write_str(match self {
+            Self::NoContacts => "this node knows no other node",
+            Self::TooMany => "too many queries are under way",
+            Self::Unanswered => "no node answered",
+            Self::Refused => "the node is there and refused",
+            Self::NotAsked => "the node was not asked; try again later",
+        })
+    }
+}
+
+impl core::error::Error for QueryError {}
+
+/// The cost of a query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct QueryStats {
+    /// Requests sent.
+    pub requests: u32,
+    /// Requests that failed.
+    pub failures: u32,
+    /// From the start to the end of the query.
+    pub took: Duration,
+    /// From the start of the query to the response of the nearest node. The lookup continues after that, until it knows
+    /// that no node is nearer. Zero without a response or a lookup.
+    pub nearest_after: Duration,
+    /// Hops to the nearest node that answered, or to the holder that ended a read: 1 for a contact of this node's
+    /// table, 0 without a response.
+    pub hops: u8,
+    /// Whether it ended early, after [`QUERY_TIMEOUT`](crate::QUERY_TIMEOUT).
+    pub timed_out: bool,
+}
