@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use kad_core::{Key, Keypair};
 use zeroize::Zeroizing;
 
-use crate::private::{self, sync_directory};
+use crate::atomic_file::{self, Existing};
+use crate::private;
 
 /// Why a key file could not be read or written. Nothing was overwritten.
 #[derive(Debug, thiserror::Error)]
@@ -133,31 +134,7 @@ pub fn write_new(path: &Path, keypair: &Keypair) -> Result<(), KeyFileError> {
         },
     };
     let text = Zeroizing::new(format!("{}\n", Key::from_bytes(keypair.secret())));
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}.new", std::process::id()));
-    let beside = PathBuf::from(beside);
-    // A power failure must not leave a part of a key under the final name.
-    let written = private::write(&beside, text.as_bytes()).and_then(|()| name_new(&beside, path));
-    if written.is_err() {
-        // Report the first error, even if the removal fails too.
-        let _ = fs::remove_file(&beside);
-    }
-    written.map_err(failed)
-}
-
-/// Renames a file, but never replaces another one.
-fn name_new(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::hard_link(from, to) {
-        Ok(()) => fs::remove_file(from)?,
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
-        // Some file systems have no hard links.
-        Err(_) if to.try_exists()? => return Err(io::ErrorKind::AlreadyExists.into()),
-        Err(_) => fs::rename(from, to)?,
-    }
-    match to.parent() {
-        Some(directory) if !directory.as_os_str().is_empty() => sync_directory(directory),
-        _ => sync_directory(Path::new(".")),
-    }
+    atomic_file::write(path, text.as_bytes(), Existing::Keep).map_err(failed)
 }
 
 /// Reads the key file, or creates it with a new key pair.

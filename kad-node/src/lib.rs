@@ -55,6 +55,7 @@
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
 //! | `engine` | the driver of the state machine in `kad-core`, and its handle |
+//! | [`atomic_file`] | replaces files atomically and durably |
 //! | `storage` | the thread that writes records, the [`Validator`], the [`DenyList`], the data directory |
 //!
 //! `docs/architecture.md` describes the design, and `docs/bounds.md` lists every limit.
@@ -67,6 +68,7 @@
 //! - Only files can be encrypted, and only the holder of a key can renew what it signed.
 #![forbid(unsafe_code)]
 
+pub mod atomic_file;
 mod builder;
 mod clock;
 mod connectivity;

@@ -1,7 +1,7 @@
 //! Files and directories that only their owner can read.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io;
 use std::path::Path;
 
 /// Opens a file and sets its mode to 0600.
@@ -11,21 +11,6 @@ pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     let file = options.open(path)?;
     restrict(path)?;
     Ok(file)
-}
-
-/// Writes a whole file with mode 0600, durably.
-pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = open(OpenOptions::new().write(true).create(true).truncate(true), path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-/// Replaces a file with the JSON of a value, atomically and durably. The file gets mode 0600.
-pub(crate) fn replace_json(path: &Path, value: &impl serde::Serialize) -> io::Result<()> {
-    let new = path.with_extension("new");
-    write(&new, (serde_json::to_string_pretty(value)? + "\n").as_bytes())?;
-    fs::rename(new, path)?;
-    sync_directory(&path.with_file_name("."))
 }
 
 /// Sets the mode of an existing file to 0600.
@@ -40,17 +25,6 @@ pub(crate) fn restrict(path: &Path) -> io::Result<()> {
 
 #[cfg(not(unix))]
 pub(crate) fn restrict(_: &Path) -> io::Result<()> {
-    Ok(())
-}
-
-/// Flushes a directory, which makes renames in it durable.
-#[cfg(unix)]
-pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-#[cfg(not(unix))]
-pub(crate) fn sync_directory(_: &Path) -> io::Result<()> {
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 
+use kad_node::atomic_file::{self, Existing};
 use tempfile::NamedTempFile;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -193,22 +194,17 @@ impl Sink {
         flushed.map_err(|error| self.failed(&error))?;
         let Self::File {
             path,
-            file,
             temporary: Some(temporary),
+            ..
         } = self
         else {
             return Ok(());
         };
-        let finishing = async {
-            if let Ok(replaced) = tokio::fs::metadata(&path).await {
-                file.set_permissions(replaced.permissions()).await?;
-            }
-            file.sync_all().await?;
-            temporary.persist(&path).map_err(|failed| failed.error)
-        };
-        finishing
-            .await
-            .map(drop)
+        let target = path.clone();
+        let commit = move || atomic_file::commit(temporary.path(), &target, Existing::ReplaceContent);
+        let committed = tokio::task::spawn_blocking(commit).await;
+        committed
+            .unwrap_or_else(|panic| Err(panic.into()))
             .map_err(|error| unwritable(&path, &error))
     }
 

@@ -8,7 +8,7 @@ use kad_core::{Contact, NetworkId, NodeId};
 use kad_net::WireAddress;
 use serde::{Deserialize, Serialize};
 
-use crate::private;
+use crate::atomic_file;
 
 /// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte at most.
 const MAX_CONTACTS: usize = 1024;
@@ -48,7 +48,7 @@ pub(crate) fn write<A: WireAddress>(
         network: network.to_string(),
         contacts: contacts.iter().take(MAX_CONTACTS).map(saved).collect(),
     };
-    private::replace_json(path, &snapshot)
+    atomic_file::write_json(path, &snapshot)
 }
 
 /// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.

@@ -14,7 +14,8 @@ use tokio::sync::Mutex;
 use super::encryption::Cipher;
 use super::tree::{Position, Shape};
 use super::{GetFileError, Reference};
-use crate::private::{self, sync_directory};
+use crate::atomic_file::{self, Existing, directory_of};
+use crate::private;
 
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow names of 255 bytes.
 const MAX_NAME: usize = 200;
@@ -52,7 +53,7 @@ impl PartFile {
                 _ => OsString::from("file"),
             };
             part.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
-            let path = directory(&target).join(part);
+            let path = directory_of(&target).join(part);
             let file =
                 lock(&path, is_decrypted || target.exists()).map_err(|source| failed(&path, source))?;
             Ok(Self {
@@ -73,7 +74,7 @@ impl PartFile {
     /// The size that the file can grow to: what it has and what is free on its disk. `None` if the system does not say.
     pub(super) async fn room(&self) -> Option<u64> {
         let has = self.file.metadata().await.ok()?.len();
-        let disk = nix::sys::statvfs::statvfs(directory(&self.target)).ok()?;
+        let disk = nix::sys::statvfs::statvfs(directory_of(&self.target)).ok()?;
         // Some file systems without a disk have no blocks at all.
         let free =
             (disk.blocks() > 0).then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))?;
@@ -96,23 +97,18 @@ impl PartFile {
     pub(super) async fn finish(self, bytes: u64) -> Result<(), GetFileError> {
         // This also waits for pending writes.
         self.file.set_len(bytes).await.map_err(GetFileError::Write)?;
-        self.file.sync_all().await.map_err(GetFileError::Write)?;
         blocking(move || {
             let target = &self.target;
-            let replaced = fs::metadata(target).ok();
-            let is_new = replaced.is_none();
-            if let Some(replaced) = replaced.filter(|_| !self.is_decrypted) {
-                let kept = fs::set_permissions(&self.path, replaced.permissions());
-                kept.map_err(|source| failed(target, source))?;
+            let is_new = !target.exists();
+            let existing = match self.is_decrypted {
+                true => Existing::Replace,
+                false => Existing::ReplaceContent,
+            };
+            atomic_file::commit(&self.path, target, existing).map_err(|source| failed(target, source))?;
+            if !is_new {
+                remove_abandoned(target);
             }
-            fs::rename(&self.path, target)
-                .and_then(|()| {
-                    if !is_new {
-                        remove_abandoned(target);
-                    }
-                    sync_directory(directory(target))
-                })
-                .map_err(|source| failed(target, source))
+            Ok(())
         })
         .await
     }
@@ -155,7 +151,7 @@ impl PartialContent {
 
 /// Removes the partial files of a target, except those that another command has locked. Errors are ignored.
 fn remove_abandoned(target: &Path) {
-    let Ok(entries) = fs::read_dir(directory(target)) else {
+    let Ok(entries) = fs::read_dir(directory_of(target)) else {
         return;
     };
     for entry in entries.flatten() {
@@ -218,13 +214,6 @@ fn failed(path: &Path, source: io::Error) -> GetFileError {
     GetFileError::Target {
         path: path.to_owned(),
         source,
-    }
-}
-
-fn directory(target: &Path) -> &Path {
-    match target.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        _ => Path::new("."),
     }
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use kad_core::{Key, NetworkId, UnixTime};
 use serde::{Deserialize, Serialize};
 
-use crate::private;
+use crate::atomic_file;
 
 /// The most files that a node pins. It checks them one after another, several times a day.
 pub const MAX_PINNED: usize = 4096;
@@ -195,7 +195,7 @@ impl PinnedFiles {
             network: self.network.to_string(),
             files: self.files.iter().map(saved).collect(),
         };
-        private::replace_json(&self.path, &list).map_err(|source| PinError::Io {
+        atomic_file::write_json(&self.path, &list).map_err(|source| PinError::Io {
             path: self.path.clone(),
             source,
         })

@@ -16,7 +16,7 @@ use kad_net::wire::Scope;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep_until, timeout};
 
-use crate::private;
+use crate::atomic_file;
 use crate::clock::Clock;
 use crate::error::JoinError;
 use crate::peer::Peer;
@@ -178,7 +178,7 @@ impl Dht {
         let Some(file) = self.file.clone().filter(|_| !contacts.is_empty()) else {
             return;
         };
-        let saved = tokio::task::spawn_blocking(move || private::replace_json(&file, &contacts)).await;
+        let saved = tokio::task::spawn_blocking(move || atomic_file::write_json(&file, &contacts)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "the nodes of the Mainline DHT could not be saved");
         }
