@@ -39,7 +39,8 @@ mod round_trips;
 use std::fmt;
 use std::time::Duration;
 
-use kad_core::Keypair;
+use bytes::Bytes;
+use kad_core::{Contact, Keypair, PublicKey};
 
 use self::exchange::Bench;
 use crate::Transport;
@@ -57,6 +58,30 @@ pub trait Factory: Sync {
     /// An address of the network without a node.
     fn nowhere(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
+    /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
+    /// that has failed or the request was answered.
+    ///
+    /// The default does nothing: the suite then cannot tell whether the transport checks proofs of identity at all.
+    fn impersonate(
+        &self,
+        _claimed: PublicKey,
+        _to: &Contact<<Self::Transport as Transport>::Address>,
+        _frame: Bytes,
+    ) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
+    /// Cuts the connections of a node without notifying its peers, for example by opening it again at the same address.
+    ///
+    /// The default returns the node unchanged: the suite then cannot tell whether dead connections are replaced.
+    fn restart(
+        &self,
+        node: Self::Transport,
+        _keypair: Keypair,
+    ) -> impl Future<Output = Self::Transport> + Send {
+        async { node }
+    }
+
     /// Timeout of each step, longer than any handshake. Default 30 s.
     fn timeout(&self) -> Duration {
         Duration::from_secs(30)
@@ -71,6 +96,8 @@ pub enum Requirement {
     ProvenIdentities,
     /// Only the intended node answers a request.
     WrongIdentityRefused,
+    /// A request in the name of another key never arrives. Needs [`Factory::impersonate`].
+    ImpostorRefused,
     /// `identify` returns the contact at an address.
     Identify,
     /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never arrive.
@@ -89,6 +116,8 @@ pub enum Requirement {
     Warmth,
     /// Answers report their round-trip time without the time of the dial.
     RoundTrips,
+    /// A request over a dead pooled connection succeeds after a second dial. Needs [`Factory::restart`].
+    SecondDial,
     /// After `close`, all pending futures have resolved and new ones fail.
     Close,
     /// A peer that closes ends the requests that wait for it.
@@ -114,6 +143,7 @@ pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
     let bench = &mut Bench::new(factory);
     checks::proven_identities(bench).await?;
     checks::wrong_identity_refused(bench).await?;
+    checks::impostor_refused(bench).await?;
     checks::identify(bench).await?;
     checks::frame_sizes(bench).await?;
     checks::many_at_once(bench).await?;
@@ -123,6 +153,7 @@ pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
     checks::nowhere(bench).await?;
     checks::warmth(bench).await?;
     round_trips::round_trips(bench).await?;
+    checks::second_dial(bench).await?;
     checks::close(bench).await?;
     checks::peer_closed(bench).await
 }

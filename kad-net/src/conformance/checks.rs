@@ -94,6 +94,46 @@ pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>)
     Ok(())
 }
 
+pub(super) async fn impostor_refused<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::ImpostorRefused;
+    let (victim, claimed) = (bench.member().await, bench.keypair().public());
+    let to = victim.local();
+    let attempt = async {
+        tokio::select! {
+            biased;
+            inbound = victim.accept() => inbound.is_some(),
+            () = bench.factory.impersonate(claimed, &to, numbered(1, 10)) => false,
+        }
+    };
+    let has_arrived = bench.in_time(requirement, "an impersonation", attempt).await?;
+    requirement.check(!has_arrived, "a request arrived in the name of another key")?;
+    victim.close().await;
+    Ok(())
+}
+
+pub(super) async fn second_dial<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
+    let requirement = Requirement::SecondDial;
+    let (a, keypair) = (bench.member().await, bench.keypair());
+    let b = bench.factory.open(keypair.clone()).await;
+    let to = b.local();
+    let before = echoing(&b, echoed(requirement, &a, &to, numbered(1, 10)));
+    served(
+        requirement,
+        bench.in_time(requirement, "a request", before).await?,
+    )?;
+    let b = bench.factory.restart(b, keypair).await;
+    let after = echoing(&b, echoed(requirement, &a, &to, numbered(2, 10)));
+    served(
+        requirement,
+        bench
+            .in_time(requirement, "a request after a restart", after)
+            .await?,
+    )?;
+    a.close().await;
+    b.close().await;
+    Ok(())
+}
+
 pub(super) async fn identify<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
     let requirement = Requirement::Identify;
     let (a, b) = (bench.member().await, bench.member().await);

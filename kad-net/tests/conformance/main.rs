@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use kad_core::Keypair;
+use bytes::Bytes;
+use kad_core::{Contact, Keypair, NodeId, PublicKey};
+use kad_net::Transport as _;
 use kad_net::conformance::{self, Factory, Requirement};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 
@@ -39,6 +41,10 @@ impl Factory for Memory {
     async fn nowhere(&self) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 2], 1))
     }
+
+    async fn restart(&self, node: MemoryTransport, keypair: Keypair) -> MemoryTransport {
+        self.network.join(keypair.node_id(), node.local().address)
+    }
 }
 
 /// One way of the slow paths on which a fault of the round trip shows.
@@ -56,6 +62,25 @@ impl Factory for Faulty {
 
     async fn nowhere(&self) -> SocketAddr {
         self.0.nowhere().await
+    }
+
+    async fn impersonate(&self, claimed: PublicKey, to: &Contact<SocketAddr>, frame: Bytes) {
+        if self.1 == Fault::BelievesAnyKey {
+            let address = SocketAddr::from(([10, 0, 0, 3], 1));
+            let _ = self
+                .0
+                .network
+                .join(NodeId::from_public_key(&claimed), address)
+                .request(to, frame)
+                .await;
+        }
+    }
+
+    async fn restart(&self, node: Self::Transport, keypair: Keypair) -> Self::Transport {
+        Planted::new(
+            self.0.network.join(keypair.node_id(), node.local().address),
+            self.1,
+        )
     }
 }
 
@@ -80,6 +105,7 @@ async fn a_fault_is_found_in_the_duty_that_it_breaks() {
         (Fault::None, None),
         (Fault::SaysItIsTheAsker, Some(Requirement::ProvenIdentities)),
         (Fault::AsksAnybody, Some(Requirement::WrongIdentityRefused)),
+        (Fault::BelievesAnyKey, Some(Requirement::ImpostorRefused)),
         (Fault::IdentifiesItself, Some(Requirement::Identify)),
         (Fault::CutsFrames, Some(Requirement::FrameSizes)),
         (Fault::AnswersAnything, Some(Requirement::FrameSizes)),
@@ -95,6 +121,7 @@ async fn a_fault_is_found_in_the_duty_that_it_breaks() {
         (Fault::IsAlwaysWarm, Some(Requirement::Warmth)),
         (Fault::CountsTheDial, Some(Requirement::RoundTrips)),
         (Fault::TookNoTime, Some(Requirement::RoundTrips)),
+        (Fault::NeverDialsAgain, Some(Requirement::SecondDial)),
         (Fault::AcceptsForever, Some(Requirement::Close)),
         (Fault::WaitsForTheClosed, Some(Requirement::PeerClosed)),
     ] {

@@ -19,6 +19,8 @@ pub(crate) enum Fault {
     SaysItIsTheAsker,
     /// Requests go to whichever node is at the address.
     AsksAnybody,
+    /// Takes the key that a peer claims for proven.
+    BelievesAnyKey,
     /// Says that it is itself, wherever it looks.
     IdentifiesItself,
     /// Frames end after 16 KiB.
@@ -41,6 +43,8 @@ pub(crate) enum Fault {
     CountsTheDial,
     /// Says that the answer took no time.
     TookNoTime,
+    /// Keeps using a pooled connection that is dead.
+    NeverDialsAgain,
     /// `accept` does not end with `close`.
     AcceptsForever,
     /// A request to a peer that closed waits for ever.
@@ -52,6 +56,7 @@ pub(crate) struct Planted<T> {
     fault: Fault,
     closed: AtomicBool,
     at_once: AtomicUsize,
+    has_answer: AtomicBool,
     never: Arc<Notify>,
 }
 
@@ -62,6 +67,7 @@ impl<T: Transport> Planted<T> {
             fault,
             closed: AtomicBool::new(false),
             at_once: AtomicUsize::new(0),
+            has_answer: AtomicBool::new(false),
             never: Arc::default(),
         }
     }
@@ -136,7 +142,13 @@ impl<T: Transport> Transport for Planted<T> {
             _ => {}
         }
         let mut answer = answer?;
+        let had_answer = self.has_answer.swap(true, Ordering::Relaxed);
         match self.fault {
+            Fault::NeverDialsAgain
+                if had_answer && !answer.warm && others == 0 && self.inner.stats().dialled > 1 =>
+            {
+                pending().await
+            }
             Fault::CutsFrames => answer.frame.truncate(16 * 1024),
             Fault::MixesUpAnswers if others > 0 => answer.frame = Bytes::from_static(b"of another"),
             Fault::IsNeverWarm => answer.warm = false,

@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use kad_core::{Keypair, NetworkId, Parameters};
 use kad_net::conformance::{self, Factory};
 use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport};
+use kad_net::{Transport as _, WireAddress as _};
 
 struct Quic {
     network: NetworkId,
@@ -30,6 +31,13 @@ impl Factory for Quic {
 
     async fn nowhere(&self) -> QuicAddress {
         self.silent.local_addr().unwrap().into()
+    }
+
+    async fn restart(&self, node: QuicTransport, keypair: Keypair) -> QuicTransport {
+        let listen = node.local().address.sockets().to_vec();
+        node.silence();
+        node.close().await;
+        QuicTransport::bind(QuicConfig::new(keypair, self.network, listen)).unwrap()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests that nothing is exchanged unless the peer is authenticated.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use kad_core::{Contact, Failure, NetworkId, Parameters};
 use kad_net::quic::{BindError, QuicConfig, QuicError, QuicTransport};
@@ -76,6 +77,42 @@ async fn client_without_certificate_is_refused() {
     }
     eventually("it is counted", || a.stats().refused == 1).await;
     assert_eq!((a.stats().accepted, a.stats().connections), (0, 0));
+}
+
+#[tokio::test]
+async fn a_client_with_the_certificate_of_another_key_is_refused() {
+    let (a, alpn) = (node(1), format!("nkad/3/{}", network()));
+    for (signer, accepted) in [(3, 0), (2, 1)] {
+        let mut plain = Plain::new(None, &alpn);
+        let credentials = credentials(&key(2), &key(signer));
+        plain
+            .0
+            .set_default_client_config(client_with(Some(credentials), &alpn));
+        let _connection = plain.try_connect(&a).await;
+        let counted = || (a.stats().refused, a.stats().accepted) == (1, accepted);
+        eventually("only the owner of the key is accepted", counted).await;
+    }
+}
+
+#[tokio::test]
+async fn a_server_with_the_certificate_of_another_key_is_refused() {
+    for (signer, is_accepted) in [(3, false), (2, true)] {
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut tls = rustls::ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(credentials(&key(2), &key(signer)));
+        tls.alpn_protocols = vec![format!("nkad/3/{}", network()).into_bytes()];
+        let tls = quinn::crypto::rustls::QuicServerConfig::try_from(tls).unwrap();
+        let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
+        let server = quinn::Endpoint::server(config, SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let (a, address) = (node(1), server.local_addr().unwrap().into());
+        let accept = async { server.accept().await.unwrap().await };
+        let (found, _connection) = soon(async { tokio::join!(a.identify(&address), accept) }).await;
+        let expected = is_accepted.then(|| key(2).node_id());
+        assert_eq!(found.as_ref().ok().map(|found| found.id), expected, "{found:?}");
+    }
 }
 
 #[tokio::test]

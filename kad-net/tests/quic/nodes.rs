@@ -9,6 +9,7 @@ use kad_core::{Contact, Keypair, NetworkId, Parameters};
 use kad_net::quic::{QuicAddress, QuicConfig, QuicError, QuicTransport};
 use kad_net::{Answer, Reply, Transport};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 /// Long enough for a machine that is busy with other things, short enough to notice that something hangs.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
@@ -75,18 +76,25 @@ pub(crate) struct Plain(pub(crate) quinn::Endpoint);
 
 /// What a plain client says in its handshake.
 pub(crate) fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
+    client_with(key.map(|key| credentials(key, key)), alpn)
+}
+
+/// The certificate of `claimed`, and signatures of `signer`.
+pub(crate) fn credentials(claimed: &Keypair, signer: &Keypair) -> Arc<SingleCertAndKey> {
+    let signer = rustls::crypto::ring::sign::any_supported_type(&certificate(signer).1).unwrap();
+    Arc::new(CertifiedKey::new(vec![certificate(claimed).0], signer).into())
+}
+
+pub(crate) fn client_with(credentials: Option<Arc<SingleCertAndKey>>, alpn: &str) -> quinn::ClientConfig {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(Anyone));
-    let mut tls = match key {
+    let mut tls = match credentials {
         None => builder.with_no_client_auth(),
-        Some(key) => {
-            let (certificate, key) = certificate(key);
-            builder.with_client_auth_cert(vec![certificate], key).unwrap()
-        }
+        Some(credentials) => builder.with_client_cert_resolver(credentials),
     };
     tls.alpn_protocols = vec![alpn.as_bytes().to_vec()];
     let tls = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
