@@ -27,7 +27,7 @@ mod virtual_socket;
 mod waiting;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -50,7 +50,7 @@ use crate::quic::address::is_virtual;
 use crate::quic::clock::Clock;
 use crate::quic::counters::SocketCounters;
 use crate::quic::error::code;
-use crate::quic::extension::{Extension, InboundConnection};
+use crate::quic::extension::{Extension, InboundConnection, SendNow};
 use crate::quic::state::{Request, TransportState};
 use crate::quic::tasks::TaskToken;
 use crate::quic::{accept, tls};
@@ -175,8 +175,8 @@ impl Hooks {
 }
 
 impl Extension for Hooks {
-    fn socket_opened(&self, udp: &Arc<UdpSocket>, quic: &Arc<dyn AsyncUdpSocket>) {
-        self.sideband.socket_opened(udp, quic);
+    fn socket_opened(&self, send_now: &Arc<SendNow>, quic: &Arc<dyn AsyncUdpSocket>) {
+        self.sideband.socket_opened(send_now, quic);
     }
 
     fn received(&self, batch: &mut [u8], meta: &RecvMeta) -> usize {

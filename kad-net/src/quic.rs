@@ -25,6 +25,7 @@ pub(crate) mod address;
 pub(crate) mod clock;
 pub(crate) mod config;
 pub(crate) mod counters;
+mod datagram_socket;
 pub(crate) mod dial;
 mod dials;
 pub(crate) mod dual_stack;
@@ -55,6 +56,7 @@ use tokio::sync::mpsc;
 pub use self::address::{ParseQuicAddressError, QuicAddress};
 pub use self::config::QuicLimits;
 pub use self::counters::SocketStats;
+pub use self::datagram_socket::DatagramSocket;
 pub use self::error::{BindError, QuicError};
 pub use self::state::QuicReply;
 pub use self::tls::NetworkSecret;
@@ -72,7 +74,7 @@ use self::clock::Clock;
 use self::counters::SocketCounters;
 use self::endpoint::Setup;
 use self::extension::Extension;
-use self::socket::DemuxSocket;
+use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
 use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::reachability::Role;
@@ -94,6 +96,8 @@ pub struct QuicConfig {
     pub secret: Option<NetworkSecret>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
+    /// A socket that takes the place of UDP, and of `listen`. Default none.
+    pub socket: Option<Arc<dyn DatagramSocket>>,
     /// Resource limits.
     pub limits: QuicLimits,
     /// Reachability and relaying.
@@ -109,6 +113,7 @@ impl QuicConfig {
             network,
             secret: None,
             listen,
+            socket: None,
             limits: QuicLimits::default(),
             reach: ReachConfig::default(),
         }
@@ -158,25 +163,16 @@ impl QuicTransport {
             network,
             secret,
             listen,
+            socket,
             limits,
             reach,
         } = config;
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
-        let Some(first) = listen.first().copied() else {
-            return Err(BindError::NoAddress);
+        let opened = match socket {
+            Some(socket) => vec![Socket::custom(socket)],
+            None => Socket::open_all(&listen)?,
         };
-        for (i, one) in listen.iter().enumerate() {
-            if let Some(other) = listen[..i].iter().find(|other| other.is_ipv4() == one.is_ipv4()) {
-                return Err(BindError::TwoOfAFamily {
-                    first: *other,
-                    second: *one,
-                });
-            }
-        }
-        let opened = listen
-            .iter()
-            .map(|address| socket::open(*address).map(|socket| (*address, socket)))
-            .collect::<Result<Vec<_>, _>>()?;
+        let first = opened.first().ok_or(BindError::NoAddress)?.address;
 
         let id = keypair.node_id();
         let setup = Setup::new(&keypair, network, secret, &limits)?;
@@ -198,11 +194,14 @@ impl QuicTransport {
         };
 
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
-        for (address, socket) in opened {
+        for socket in opened {
+            let address = socket.address;
             let extension: Arc<dyn Extension> = hooks.clone();
-            let endpoint = DemuxSocket::wrap(socket, sockets.clone(), extension, alive.clone())
-                .and_then(|socket| state.setup.endpoint(socket));
-            let endpoint = endpoint.map_err(|e| BindError::of_io(address, e))?;
+            let socket = DemuxSocket::wrap(socket, sockets.clone(), extension, alive.clone());
+            let endpoint = state
+                .setup
+                .endpoint(socket)
+                .map_err(|e| BindError::of_io(address, e))?;
             bound.push(endpoint.local_addr().map_err(|e| BindError::of_io(address, e))?);
             endpoints.push(endpoint);
         }

@@ -15,7 +15,9 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kad_core::{Config, Keypair, NetworkId, Parameters};
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
-use kad_net::quic::{NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport, ReachConfig};
+use kad_net::quic::{
+    DatagramSocket, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport, ReachConfig,
+};
 use kad_net::wire::Scope;
 use kad_net::{Transport, WireAddress as _};
 use kad_store::store::Judge;
@@ -54,6 +56,7 @@ pub struct Builder {
     network_secret: Option<NetworkSecret>,
     parameters: Parameters,
     listen: Vec<SocketAddr>,
+    socket: Option<Arc<dyn DatagramSocket>>,
     peers: Vec<Peer>,
     data: Option<PathBuf>,
     role: RoleChoice,
@@ -85,6 +88,7 @@ impl Default for Builder {
             network_secret: None,
             parameters: Parameters::default(),
             listen: Vec::new(),
+            socket: None,
             peers: Vec::new(),
             data: None,
             role: RoleChoice::Auto,
@@ -154,6 +158,14 @@ impl Builder {
     #[must_use]
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.listen.push(address);
+        self
+    }
+
+    /// Runs QUIC over this socket in place of UDP; `examples/unix_datagrams.rs` has one. The addresses of
+    /// [`listen`](Self::listen), mDNS, port mapping and the Mainline DHT then have no effect. Default: none.
+    #[must_use]
+    pub fn socket(mut self, socket: impl DatagramSocket) -> Self {
+        self.socket = Some(Arc::new(socket));
         self
     }
 
@@ -355,6 +367,10 @@ impl Builder {
             (None, Some(files)) => identity::read_or_create(&files.path("key"), bits)?,
             (None, None) => identity::generate(bits)?,
         };
+        if let Some(socket) = &self.socket {
+            self.listen = vec![socket.local_addr()];
+            (self.mdns, self.port_mapping, self.mainline) = (Mdns::Off, false, MainlineSettings::default());
+        }
         let mut listen = match self.listen.is_empty() {
             true => anywhere().to_vec(),
             false => self.listen.clone(),
@@ -367,6 +383,7 @@ impl Builder {
         self.scope = Some(scope);
         let quic = QuicConfig {
             secret: self.network_secret.clone(),
+            socket: self.socket.clone(),
             limits: self.quic.clone(),
             reach: self.reaching(
                 scope,

@@ -110,7 +110,7 @@ pub use kad_core::{
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
 pub use kad_net::quic::{
-    BindError, Connection, ConnectionError, ListenError, Listener, NetworkSecret, PathKind,
+    BindError, Connection, ConnectionError, DatagramSocket, ListenError, Listener, NetworkSecret, PathKind,
     PathReport, Protocol, QuicAddress, QuicLimits, Stream,
 };
 pub use kad_net::wire::Scope;

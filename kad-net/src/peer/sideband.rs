@@ -25,7 +25,7 @@ pub(crate) mod routes;
 #[cfg(test)]
 pub(crate) mod test_nat;
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
 
 use kad_core::Instant;
@@ -47,6 +47,7 @@ use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId, Verdict};
 use crate::quic::address::{canonical, is_virtual};
 use crate::quic::clock::Clock;
 use crate::quic::counters::{Count, SocketCounters};
+use crate::quic::extension::SendNow;
 
 /// Queued probes and inbound connections. A node requests 60 probes per minute and gets three for each. Full: dropped
 /// and counted; the check is repeated.
@@ -74,7 +75,7 @@ pub(crate) struct Sideband {
     line: Arc<SocketCounters>,
     clock: Clock,
     /// For IPv4 and IPv6. The transport owns them, so that the port is free when it closes.
-    sockets: [OnceLock<Weak<UdpSocket>>; 2],
+    sockets: [OnceLock<Weak<SendNow>>; 2],
     /// The same sockets for QUIC packets.
     quic_sockets: [OnceLock<Weak<dyn AsyncUdpSocket>>; 2],
     inboxes: Inboxes,
@@ -124,12 +125,11 @@ impl Sideband {
         &self.relayed
     }
 
-    /// The transport has opened a socket. The first one of each address family is used. `udp` sends at once, without
-    /// the runtime around it; `quic` sends batches.
-    pub(crate) fn socket_opened(&self, udp: &Arc<UdpSocket>, quic: &Arc<dyn AsyncUdpSocket>) {
-        if let Ok(local) = udp.local_addr() {
+    /// The transport has opened a socket. The first one of each address family is used. `quic` sends batches.
+    pub(crate) fn socket_opened(&self, send_now: &Arc<SendNow>, quic: &Arc<dyn AsyncUdpSocket>) {
+        if let Ok(local) = quic.local_addr() {
             let family = usize::from(local.is_ipv6());
-            let _ = self.sockets[family].set(Arc::downgrade(udp));
+            let _ = self.sockets[family].set(Arc::downgrade(send_now));
             let _ = self.quic_sockets[family].set(Arc::downgrade(quic));
         }
     }
@@ -353,15 +353,15 @@ impl Sideband {
         let socket = self.sockets[usize::from(to.is_ipv6())]
             .get()
             .and_then(Weak::upgrade);
-        let Some(socket) = socket.filter(|_| !is_virtual(to.ip())) else {
+        let Some(send_now) = socket.filter(|_| !is_virtual(to.ip())) else {
             self.line.count(Count::Lost);
             return;
         };
         self.note(to.ip());
         #[cfg(test)]
         self.between.note(to, bytes);
-        match socket.send_to(bytes, to) {
-            Ok(_) => self.line.sent(1, bytes.len()),
+        match send_now(bytes, to) {
+            Ok(()) => self.line.sent(1, bytes.len()),
             // A full buffer or another error equals a loss in the network.
             Err(_) => self.line.count(Count::Lost),
         }

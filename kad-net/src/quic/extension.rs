@@ -1,12 +1,16 @@
 //! The interface of the DHT transport to what shares its UDP port. It is all that this folder knows of
 //! [`peer`](crate::peer).
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use kad_core::NodeId;
 use quinn::AsyncUdpSocket;
 use quinn::udp::RecvMeta;
+
+/// Sends one datagram at once, without the runtime.
+pub(crate) type SendNow = dyn Fn(&[u8], SocketAddr) -> io::Result<()> + Send + Sync;
 
 /// A connection that a peer opened, after its handshake.
 pub(crate) struct InboundConnection {
@@ -21,8 +25,8 @@ pub(crate) struct InboundConnection {
 
 /// Hooks of the DHT transport. It calls them on its own tasks, so they must return at once.
 pub(crate) trait Extension: Send + Sync + 'static {
-    /// The transport has opened a socket. `udp` and `quic` are the same one, and only the transport keeps it open.
-    fn socket_opened(&self, _udp: &Arc<UdpSocket>, _quic: &Arc<dyn AsyncUdpSocket>) {}
+    /// The transport has opened a socket. Both arguments send from it, and only the transport keeps it open.
+    fn socket_opened(&self, _send_now: &Arc<SendNow>, _quic: &Arc<dyn AsyncUdpSocket>) {}
 
     /// Removes the datagrams that are not for the transport from a received batch. Returns the bytes that remain.
     fn received(&self, _batch: &mut [u8], meta: &RecvMeta) -> usize {

@@ -13,18 +13,41 @@ use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, Type};
 
 use super::address::is_virtual;
 use super::counters::{Count, SocketCounters};
+use super::datagram_socket::{Adapter, DatagramSocket};
 use super::error::BindError;
-use super::extension::Extension;
+use super::extension::{Extension, SendNow};
 use super::tasks::TaskToken;
 
-/// Opens a non-blocking UDP socket with large buffers.
-pub(crate) fn open(address: SocketAddr) -> Result<UdpSocket, BindError> {
-    let attempt = || -> io::Result<UdpSocket> {
-        let socket = Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
+/// An open socket.
+pub(crate) struct Socket {
+    /// The address that was asked for.
+    pub(super) address: SocketAddr,
+    quic: Arc<dyn AsyncUdpSocket>,
+    send_now: Arc<SendNow>,
+}
+
+impl Socket {
+    /// Opens a UDP socket for each address, at most one of each family.
+    pub(super) fn open_all(listen: &[SocketAddr]) -> Result<Vec<Self>, BindError> {
+        for (i, &second) in listen.iter().enumerate() {
+            if let Some(&first) = listen[..i]
+                .iter()
+                .find(|first| first.is_ipv4() == second.is_ipv4())
+            {
+                return Err(BindError::TwoOfAFamily { first, second });
+            }
+        }
+        let open = |&address| Self::open(address).map_err(|e| BindError::of_io(address, e));
+        listen.iter().map(open).collect()
+    }
+
+    /// Opens a non-blocking UDP socket with large buffers and segmentation offload.
+    pub(crate) fn open(address: SocketAddr) -> io::Result<Self> {
+        let socket = socket2::Socket::new(Domain::for_address(address), Type::DGRAM, Some(Protocol::UDP))?;
         if address.is_ipv6() {
             // One socket for each address family, so that each peer has one form of its address.
             socket.set_only_v6(true)?;
@@ -34,16 +57,29 @@ pub(crate) fn open(address: SocketAddr) -> Result<UdpSocket, BindError> {
         let _ = socket.set_send_buffer_size(SEND_BUFFER);
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
-        Ok(socket.into())
-    };
-    attempt().map_err(|e| BindError::of_io(address, e))
+        let udp = UdpSocket::from(socket);
+        Ok(Self {
+            address,
+            quic: TokioRuntime.wrap_udp_socket(udp.try_clone()?)?,
+            send_now: Arc::new(move |datagram, to| udp.send_to(datagram, to).map(drop)),
+        })
+    }
+
+    /// A socket of the application.
+    pub(super) fn custom(socket: Arc<dyn DatagramSocket>) -> Self {
+        Self {
+            address: socket.local_addr(),
+            quic: Arc::new(Adapter(socket.clone())),
+            send_now: Arc::new(move |datagram, to| socket.try_send(datagram, to)),
+        }
+    }
 }
 
-/// quinn's tokio socket with segmentation offload, wrapped.
+/// The socket that quinn sees.
 pub(crate) struct DemuxSocket {
     inner: Arc<dyn AsyncUdpSocket>,
     /// The same socket, which the extension uses while this one is open.
-    _udp: Arc<UdpSocket>,
+    _send_now: Arc<SendNow>,
     counters: Arc<SocketCounters>,
     extension: Arc<dyn Extension>,
     /// quinn's tasks hold the socket until they end.
@@ -52,22 +88,21 @@ pub(crate) struct DemuxSocket {
 
 impl DemuxSocket {
     pub(crate) fn wrap(
-        socket: UdpSocket,
+        socket: Socket,
         counters: Arc<SocketCounters>,
         extension: Arc<dyn Extension>,
         alive: TaskToken,
-    ) -> io::Result<Arc<Self>> {
-        let udp = Arc::new(socket.try_clone()?);
+    ) -> Arc<Self> {
         let wrapped = Arc::new(Self {
-            inner: TokioRuntime.wrap_udp_socket(socket)?,
-            _udp: udp.clone(),
+            inner: socket.quic,
+            _send_now: socket.send_now.clone(),
             counters,
             extension: extension.clone(),
             _alive: alive,
         });
         let quic: Arc<dyn AsyncUdpSocket> = wrapped.clone();
-        extension.socket_opened(&udp, &quic);
-        Ok(wrapped)
+        extension.socket_opened(&socket.send_now, &quic);
+        wrapped
     }
 
     /// Removes everything from a received batch that is not for quinn.

@@ -13,6 +13,8 @@ mod public_network;
 mod sqlite;
 #[path = "../../examples/two_nodes.rs"]
 mod two_nodes;
+#[path = "../../examples/unix_datagrams.rs"]
+mod unix_datagrams;
 
 use kad_core::Key;
 use kad_net::WireAddress as _;
@@ -29,6 +31,11 @@ fn two_nodes_exchange_a_value() {
 #[test]
 fn a_client_finds_workers_by_topic_and_calls_them() {
     discovery::main().unwrap();
+}
+
+#[test]
+fn nodes_store_and_connect_over_a_medium_other_than_udp() {
+    unix_datagrams::main().unwrap();
 }
 
 #[test]

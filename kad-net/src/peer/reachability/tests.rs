@@ -170,9 +170,9 @@ impl Scripted {
         let hooks = Arc::new(Hooks::new(counters.clone(), Clock::new()));
         let sideband = hooks.sideband.clone();
         let setup = Setup::new(&key(n), network(), None, &QuicLimits::default()).unwrap();
-        let socket = socket::open(host(n)).unwrap();
+        let socket = socket::Socket::open(host(n)).unwrap();
         let socket = DemuxSocket::wrap(socket, counters, hooks, tasks.token().unwrap());
-        let endpoint = setup.endpoint(socket.unwrap()).unwrap();
+        let endpoint = setup.endpoint(socket).unwrap();
         let address = QuicAddress::from(endpoint.local_addr().unwrap());
         let (accepting, speaking) = (endpoint.clone(), sideband.clone());
         tokio::spawn(async move {

@@ -14,7 +14,7 @@ use crate::peer::Hooks;
 use crate::peer::session::connection::Protocol;
 use crate::peer::session::path::Path;
 use crate::peer::session::path::PathKind;
-use crate::quic::socket::DemuxSocket;
+use crate::quic::socket::{DemuxSocket, Socket};
 use crate::quic::{QuicConfig, QuicTransport, SocketStats, tls};
 use crate::transport::{Transport, WireAddress};
 
@@ -35,9 +35,10 @@ fn node(n: u8, host: [u8; 4]) -> QuicTransport {
 }
 
 /// A mux without a node around it, whose socket is only there to send.
-fn bare() -> (Sideband, Arc<UdpSocket>) {
+fn bare() -> (Sideband, Arc<SendNow>) {
     let sideband = Sideband::new(Arc::new(SocketCounters::default()), Clock::new());
-    let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap());
+    let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let socket: Arc<SendNow> = Arc::new(move |datagram, to| udp.send_to(datagram, to).map(drop));
     let _ = sideband.sockets[0].set(Arc::downgrade(&socket));
     (sideband, socket)
 }
@@ -374,12 +375,11 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let route = sideband
         .route(([127, 0, 0, 1], 4000).into(), SessionId(1))
         .unwrap();
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_nonblocking(true).unwrap();
+    let socket = Socket::open(([127, 0, 0, 1], 0).into()).unwrap();
     let alive = node.state.tasks.token().unwrap();
     let counters = node.state.sockets.clone();
     let hooks = Arc::new(Hooks::new(counters.clone(), Clock::new()));
-    let own = DemuxSocket::wrap(socket, counters, hooks, alive).unwrap();
+    let own = DemuxSocket::wrap(socket, counters, hooks, alive);
     for (from, left) in [(route.virtual_address(), 0), (([127, 0, 0, 1], 9).into(), 20)] {
         let mut meta = quinn::udp::RecvMeta {
             addr: from,
