@@ -383,8 +383,4 @@ impl Punch {
 }
 
 #[cfg(test)]
-mod matrix;
-#[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;

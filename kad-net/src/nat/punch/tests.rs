@@ -1,3 +1,6 @@
+mod matrix;
+mod model;
+
 use proptest::prelude::*;
 
 use super::*;

@@ -1,4 +1,4 @@
-mod helpers;
+mod helper_choice;
 
 use proptest::prelude::*;
 

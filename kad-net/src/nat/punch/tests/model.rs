@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
-use super::*;
 use crate::nat::keyed_rng::KeyedRng;
 use crate::nat::model::{Kind, Nat, PORT};
+use crate::nat::punch::*;
 
 #[derive(Debug, Clone, Copy)]
 enum Packet {

@@ -3,9 +3,9 @@
 use proptest::prelude::*;
 
 use super::model::Pair;
-use super::*;
 use crate::nat::model::KINDS;
 use crate::nat::model::Kind::{self, Addr, Block, Cone, Full, Fw, Leaky, Open, Sym};
+use crate::nat::punch::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
