@@ -8,9 +8,9 @@
 //! while fewer than half of these lie. Peers that are PINGed more often, because they are new or idle, are
 //! overrepresented. Each address group has one vote.
 //!
-//! The offset is reported and can only delay the removal of records: they are removed once they have expired by the own
-//! clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could make it
-//! drop records.
+//! The offset is reported and can only delay the removal of records: they are removed once they have expired by this
+//! node's clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could
+//! make it drop records.
 
 use alloc::vec::Vec;
 

@@ -529,8 +529,8 @@ enum Choice {
     Done,
 }
 
-fn micros(span: Duration) -> u32 {
-    u32::try_from(span.as_micros()).unwrap_or(u32::MAX)
+fn micros(duration: Duration) -> u32 {
+    u32::try_from(duration.as_micros()).unwrap_or(u32::MAX)
 }
 
 /// Bits by which a hop comes nearer, rounded down: 1 + m_k is 5.69 for k = 20 (`docs/simulation-results.md`, hop law).

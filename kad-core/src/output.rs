@@ -44,8 +44,8 @@ pub enum Output<A> {
     },
     /// An event for the application.
     Event(Event<A>),
-    /// Pass [`Input::Timeout`](crate::Input::Timeout) at this time, which replaces the previous deadline. It is the last
-    /// output of each call that changes the deadline. After a timeout at t it is later than t.
+    /// Pass [`Input::Timeout`](crate::Input::Timeout) at this time, which replaces the previous deadline. It is the
+    /// last output of each call that changes the deadline. After a timeout at t it is later than t.
     Deadline(Instant),
 }
 

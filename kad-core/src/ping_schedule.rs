@@ -36,7 +36,7 @@ pub(crate) struct PingSchedule {
 impl PingSchedule {
     pub(crate) fn new(refresh: Duration, now: Instant) -> Self {
         Self {
-            next: later(now, span(refresh) / 2),
+            next: later(now, max_silence(refresh) / 2),
             unasked: Instant::ZERO,
             most: 0,
         }
@@ -62,10 +62,10 @@ impl PingSchedule {
         heard: &[Instant],
     ) -> usize {
         self.most = self.most.max(u32::try_from(contacts).unwrap_or(u32::MAX));
-        let (span, pace) = (span(refresh), self.pace(refresh));
-        let (mut count, mut latest) = (0, now + span / 2);
+        let (max_silence, pace) = (max_silence(refresh), self.pace(refresh));
+        let (mut count, mut latest) = (0, now + max_silence / 2);
         for (place, &heard) in heard.iter().enumerate() {
-            let due = heard + span;
+            let due = heard + max_silence;
             let rounds_before = u32::try_from(place / ROUND).unwrap_or(u32::MAX);
             latest = latest.min(before(due, pace.saturating_mul(rounds_before)));
             let rounds_left = due.since(now).as_micros() / pace.as_micros().max(1);
@@ -91,22 +91,22 @@ impl PingSchedule {
     /// The pause between two rounds.
     fn pace(&self, refresh: Duration) -> Duration {
         let rounds = (self.most as usize).div_ceil(ROUND).max(ROUNDS);
-        whole(span(refresh) / 2 / u32::try_from(rounds).unwrap_or(u32::MAX))
+        whole(max_silence(refresh) / 2 / u32::try_from(rounds).unwrap_or(u32::MAX))
     }
 }
 
 /// How long a contact may be idle.
-fn span(refresh: Duration) -> Duration {
+fn max_silence(refresh: Duration) -> Duration {
     whole(refresh - refresh / 64)
 }
 
 /// In whole microseconds, as instants are, or a round could be lost.
-fn whole(span: Duration) -> Duration {
-    Duration::from_micros(u64::try_from(span.as_micros()).unwrap_or(u64::MAX))
+fn whole(duration: Duration) -> Duration {
+    Duration::from_micros(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX))
 }
 
-fn before(at: Instant, span: Duration) -> Instant {
-    Instant::ZERO + at.since(Instant::ZERO + span)
+fn before(at: Instant, duration: Duration) -> Instant {
+    Instant::ZERO + at.since(Instant::ZERO + duration)
 }
 
 /// A time after `now`, even if the interval is zero.

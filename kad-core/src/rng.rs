@@ -34,12 +34,12 @@ impl Rng {
         Distance::from_limbs(limbs)
     }
 
-    /// The span, shortened at random by up to an eighth, so that timers armed together do not fire together.
-    pub(crate) fn shortened(&mut self, span: Duration) -> Duration {
-        let eighth = u64::try_from(span.as_micros() / 8).unwrap_or(u64::MAX);
+    /// The duration, shortened at random by up to an eighth, so that timers armed together do not fire together.
+    pub(crate) fn shortened(&mut self, duration: Duration) -> Duration {
+        let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
         match eighth {
-            0 => span,
-            _ => span - Duration::from_micros(self.next_u64() % eighth),
+            0 => duration,
+            _ => duration - Duration::from_micros(self.next_u64() % eighth),
         }
     }
 }

@@ -299,7 +299,7 @@ impl Fingerprint {
     }
 }
 
-/// How what a node holds under a prefix differs from what the asker holds there.
+/// How what a node holds under a prefix differs from what the requester holds there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// Both hold the same records.

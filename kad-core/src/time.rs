@@ -38,10 +38,10 @@ impl Instant {
 impl Add<Duration> for Instant {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
+    fn add(self, duration: Duration) -> Self {
         Self(
             self.0
-                .saturating_add(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
+                .saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)),
         )
     }
 }
@@ -73,16 +73,16 @@ impl UnixTime {
 impl Add<Duration> for UnixTime {
     type Output = Self;
 
-    fn add(self, span: Duration) -> Self {
-        Self(self.0.saturating_add(span.as_secs()))
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(duration.as_secs()))
     }
 }
 
 impl Sub<Duration> for UnixTime {
     type Output = Self;
 
-    fn sub(self, span: Duration) -> Self {
-        Self(self.0.saturating_sub(span.as_secs()))
+    fn sub(self, duration: Duration) -> Self {
+        Self(self.0.saturating_sub(duration.as_secs()))
     }
 }
 

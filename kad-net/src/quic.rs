@@ -92,7 +92,7 @@ pub struct QuicConfig {
     /// The network; members of another one cannot connect.
     pub network: NetworkId,
     /// The secret of a closed network: peers without it cannot connect. Use 32 random bytes, not a password, as
-    /// strangers can test secrets against what a node shows them. Default none.
+    /// other hosts can test secrets against what a node shows them. Default none.
     pub secret: Option<NetworkSecret>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
@@ -425,8 +425,8 @@ impl Transport for QuicTransport {
     /// The addresses at which this node has reached the peer. `None` in client mode, where no contacts are passed on,
     /// and in private networks.
     fn proven(&self, to: &Contact<QuicAddress>) -> Option<QuicAddress> {
-        let tells = self.peers.reach.network_report().borrow().role == Role::Server;
-        if !tells || self.peers.connector.scope() == Scope::Any {
+        let is_server = self.peers.reach.network_report().borrow().role == Role::Server;
+        if !is_server || self.peers.connector.scope() == Scope::Any {
             return None;
         }
         let link = self.state.pool.open(&to.id)?;

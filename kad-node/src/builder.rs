@@ -417,7 +417,7 @@ impl Builder {
             peers: self.peers.clone(),
             port_mapping: self.port_mapping && self.reach,
             mdns: self.mdns,
-            tell: notifier(transport.clone()),
+            notify: notifier(transport.clone()),
         };
         let silence = {
             let transport = transport.clone();

@@ -158,7 +158,7 @@ where
             return Ok(());
         };
         match ended {
-            Ok(told) => crawler.on_told(question, told.contacts, told.took),
+            Ok(answer) => crawler.on_contacts(question, answer.contacts, answer.took),
             Err(NodeError::Query(why)) => crawler.on_failed(question, why),
             Err(stopped) => return Err(stopped),
         }

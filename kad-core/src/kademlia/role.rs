@@ -24,7 +24,7 @@ impl<A: Address> Kademlia<A> {
         if !client_mode {
             self.switch_to_server(now, out);
         } else if stored && !self.maintenance.handing {
-            // The requests tell the new holders that this node is a client now.
+            // The requests notify the new holders that this node is a client now.
             self.maintenance.handing = true;
             let task = self.handoff();
             self.start(now, None, Task::AntiEntropy(task), None, out);

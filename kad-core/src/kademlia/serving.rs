@@ -428,9 +428,9 @@ impl<A: Address> Kademlia<A> {
                     StoreReply::Compared(differences) => {
                         let mut differences = differences.into_iter();
                         let hidden = || Difference::Listed(Vec::new());
-                        let told = |shown| if shown { differences.next() } else { None };
-                        let differences = shown.into_iter().map(told);
-                        let differences = differences.map(|told| told.unwrap_or_else(hidden)).collect();
+                        let next_if = |shown| if shown { differences.next() } else { None };
+                        let differences = shown.into_iter().map(next_if);
+                        let differences = differences.map(|shown| shown.unwrap_or_else(hidden)).collect();
                         Response::Compared { differences }
                     }
                     _ => self.reject(Rejection::Busy),
@@ -505,15 +505,16 @@ impl<A: Address> Kademlia<A> {
     ///
     /// A node that looks up its own id learns of another node with its key: the contact with this id at another
     /// address.
-    fn closer(&mut self, target: Key, asker: &Contact<A>) -> Vec<Contact<A>> {
-        let told = (self.config.k + self.config.k / 4).min(MAX_CLOSER);
-        let mut closer = Vec::with_capacity(told);
+    fn closer(&mut self, target: Key, requester: &Contact<A>) -> Vec<Contact<A>> {
+        let count = (self.config.k + self.config.k / 4).min(MAX_CLOSER);
+        let mut closer = Vec::with_capacity(count);
         let is_new = |contact: &Contact<A>| {
-            contact.id != asker.id || target == asker.id.to_key() && contact.address != asker.address
+            contact.id != requester.id
+                || target == requester.id.to_key() && contact.address != requester.address
         };
         let alive = |entry: &Entry<'_, A>| is_new(entry.contact) && entry.failures == 0;
-        let near = self.table.closest(target, told + SPARE, &mut self.scratch);
-        let mut near = near.filter(alive).take(told);
+        let near = self.table.closest(target, count + SPARE, &mut self.scratch);
+        let mut near = near.filter(alive).take(count);
         let mut near: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| near.next());
         // Stable: contacts without a round trip stay in the order of distance.
         near.sort_by_key(|entry| {

@@ -151,7 +151,7 @@ proptest! {
             let pause = Duration::from_micros(1 + life.rng.next_u64() % 90_000_000);
             life.run(pause);
         }
-        prop_assert!(life.longest <= span(REFRESH), "{:?}", life.longest);
+        prop_assert!(life.longest <= max_silence(REFRESH), "{:?}", life.longest);
     }
 
     #[test]
@@ -163,7 +163,7 @@ proptest! {
         life.run(10 * REFRESH);
         let each = (life.questions - before) as f64 / contacts as f64 / 10.0;
         prop_assert!((0.9..1.1).contains(&each), "{each} times");
-        prop_assert!(life.longest <= span(REFRESH));
+        prop_assert!(life.longest <= max_silence(REFRESH));
     }
 }
 

@@ -37,9 +37,9 @@ impl<A: Address> RoutingTable<A> {
         }
         let is_open = self.is_open(index);
         let open = self.live.bucket(index).iter().enumerate();
-        let crowd = |known: &TableEntry<A>| counts[self.region(index, known.contact.id)];
-        open.filter(|(_, known)| is_open(known) && crowd(known) > 1)
-            .max_by_key(|&(place, known)| (known.failures() > 0, known.rtt(), crowd(known), place))
+        let region_size = |known: &TableEntry<A>| counts[self.region(index, known.contact.id)];
+        open.filter(|(_, known)| is_open(known) && region_size(known) > 1)
+            .max_by_key(|&(place, known)| (known.failures() > 0, known.rtt(), region_size(known), place))
             .map(|(place, _)| place)
     }
 

@@ -60,7 +60,7 @@ pub(super) async fn proven_identities<F: Factory>(bench: &mut Bench<'_, F>) -> R
 pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>) -> Result<(), Violation> {
     let requirement = Requirement::WrongIdentityRefused;
     let (a, b) = (bench.member().await, bench.member().await);
-    let stranger = Contact::new(bench.keypair().node_id(), b.local().address);
+    let wrong_id = Contact::new(bench.keypair().node_id(), b.local().address);
     let (to, wrong) = (b.local(), numbered(1, 10));
 
     // First without a connection, then with an open one.
@@ -68,7 +68,7 @@ pub(super) async fn wrong_identity_refused<F: Factory>(bench: &mut Bench<'_, F>)
         let asked = bench.in_time(
             requirement,
             "a request to a wrong id",
-            echoing(&b, a.request(&stranger, wrong.clone())),
+            echoing(&b, a.request(&wrong_id, wrong.clone())),
         );
         match asked.await? {
             Some(Err(error)) => requirement.check(

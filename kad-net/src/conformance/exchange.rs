@@ -87,11 +87,11 @@ pub(super) async fn echoing<T: Transport, O>(server: &T, client: impl Future<Out
 /// Sends a request and checks that the answer echoes it.
 pub(super) async fn echoed<T: Transport>(
     requirement: Requirement,
-    asker: &T,
+    requester: &T,
     to: &Contact<T::Address>,
     frame: Bytes,
 ) -> Result<Answer, Violation> {
-    let answer = asker.request(to, frame.clone()).await;
+    let answer = requester.request(to, frame.clone()).await;
     let answer = answer.map_err(|error| requirement.violation(format_args!("a request failed: {error}")))?;
     requirement.check(answer.frame == frame, "an answer differs from the one sent")?;
     Ok(answer)

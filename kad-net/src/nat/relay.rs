@@ -224,7 +224,7 @@ impl Relay {
             .legs
             .iter()
             .position(|leg| *leg == from)
-            .ok_or(Reason::Stranger)?;
+            .ok_or(Reason::UnknownSender)?;
         if bytes == 0 || bytes > MAX_DATAGRAM {
             return Err(Reason::Size);
         }

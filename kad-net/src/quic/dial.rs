@@ -38,11 +38,11 @@ pub(crate) async fn get_or_dial(
         Lookup::Open(open) => return Ok((open, true)),
         Lookup::Full => return Err(QuicError::PoolFull),
         Lookup::Dialling(wait) => wait,
-        Lookup::Dial(tell, wait) => {
+        Lookup::Dial(waiters, wait) => {
             let dial = Dial {
                 state: state.clone(),
                 to: to.clone(),
-                tell,
+                waiters,
             };
             // Without a token the transport is closed, and the dial ends here.
             if let Some(alive) = state.tasks.token() {
@@ -70,7 +70,7 @@ async fn outcome(mut wait: watch::Receiver<Dialled>) -> Result<Arc<InUse>, QuicE
 struct Dial {
     state: Arc<TransportState>,
     to: Contact<QuicAddress>,
-    tell: watch::Sender<Dialled>,
+    waiters: watch::Sender<Dialled>,
 }
 
 impl Dial {
@@ -80,13 +80,13 @@ impl Dial {
             .map(Arc::new);
         // Removed first, so that a new request finds the connection itself or dials again.
         self.state.pool.dial_ended(self.to.id, &self.to.address);
-        self.tell.send_replace(Some(result));
+        self.waiters.send_replace(Some(result));
     }
 }
 
 impl Drop for Dial {
     fn drop(&mut self) {
-        if self.tell.borrow().is_none() {
+        if self.waiters.borrow().is_none() {
             self.state.pool.dial_ended(self.to.id, &self.to.address);
         }
     }
@@ -113,17 +113,17 @@ pub(crate) async fn link_at(
 /// Opens a connection and adds it to the pool.
 pub(crate) async fn dial(
     state: &Arc<TransportState>,
-    told: &QuicAddress,
+    address: &QuicAddress,
     expected: Option<NodeId>,
 ) -> Result<InUse, QuicError> {
-    let (connection, peer) = connect(state, &state.setup.client, told, expected).await?;
+    let (connection, peer) = connect(state, &state.setup.client, address, expected).await?;
     // A QUIC server does not migrate, so the peer has this address.
     let at = canonical(connection.remote_address());
     let now = state.clock.now();
     state.reached.note(now, peer, at);
     // This address is passed on to others only after a successful dial.
     let family = Family::of(at.ip());
-    let other = told
+    let other = address
         .sockets()
         .iter()
         .find(|other| Family::of(other.ip()) != family);

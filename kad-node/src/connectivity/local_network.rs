@@ -77,7 +77,7 @@ pub(crate) struct Setting {
     pub(crate) port_mapping: bool,
     pub(crate) mdns: Mdns,
     /// Is called for each change.
-    pub(crate) tell: Box<dyn Fn(News) + Send + Sync>,
+    pub(crate) notify: Box<dyn Fn(News) + Send + Sync>,
 }
 
 impl Setting {
@@ -145,7 +145,7 @@ impl LocalNetwork {
         let mapped = None;
         let reporter = interfaces.as_ref().map(|interfaces| {
             let (addresses, moves) = (interfaces.addresses(), interfaces.moves());
-            tokio::spawn(report(addresses, moves, mapped, setting.tell))
+            tokio::spawn(report(addresses, moves, mapped, setting.notify))
         });
         Self {
             interfaces,
@@ -197,12 +197,12 @@ async fn report(
     mut addresses: watch::Receiver<Vec<IpAddr>>,
     mut moves: watch::Receiver<u64>,
     mut mapped: Option<watch::Receiver<Option<SocketAddr>>>,
-    tell: Box<dyn Fn(News) + Send + Sync>,
+    notify: Box<dyn Fn(News) + Send + Sync>,
 ) {
     if addresses.changed().await.is_err() {
         return;
     }
-    tell(News::Moved(addresses.borrow_and_update().clone()));
+    notify(News::Moved(addresses.borrow_and_update().clone()));
     loop {
         let mapping = async {
             match &mut mapped {
@@ -212,11 +212,11 @@ async fn report(
         };
         tokio::select! {
             moved = moves.changed() => match moved {
-                Ok(()) => tell(News::Moved(addresses.borrow().clone())),
+                Ok(()) => notify(News::Moved(addresses.borrow().clone())),
                 Err(_) => return,
             },
             changed = mapping => match (changed, &mapped) {
-                (true, Some(now)) => tell(News::Mapped(*now.borrow())),
+                (true, Some(now)) => notify(News::Mapped(*now.borrow())),
                 _ => mapped = None,
             },
         }

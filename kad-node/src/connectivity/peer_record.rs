@@ -52,7 +52,7 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) pause: Duration,
 }
 
-/// Withdraws the peer record at shutdown, and tells whether it was published.
+/// Withdraws the peer record at shutdown, and returns whether it was published.
 #[derive(Debug, Clone)]
 pub(crate) struct Withdrawal {
     ask: mpsc::Sender<oneshot::Sender<()>>,

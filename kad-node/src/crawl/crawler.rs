@@ -131,7 +131,7 @@ pub(crate) struct Crawler<A> {
 impl<A: Clone + PartialEq> Crawler<A> {
     /// A crawl by the node `own` that begins with these contacts. Nodes beyond `max_nodes` are only counted.
     pub(crate) fn new(own: NodeId, max_nodes: usize, contacts: impl IntoIterator<Item = Contact<A>>) -> Self {
-        let mut walk = Self {
+        let mut crawler = Self {
             own,
             max_nodes,
             nodes: HashMap::new(),
@@ -148,9 +148,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
             tally: Tally::new(),
         };
         for contact in contacts {
-            walk.hear(contact);
+            crawler.hear(contact);
         }
-        walk
+        crawler
     }
 
     /// The next request; `None` if there is none until another one ends. The crawl is complete if none is in flight.
@@ -199,7 +199,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles an answer.
-    pub(crate) fn on_told(&mut self, question: Question<A>, closer: Vec<Contact<A>>, took: Duration) {
+    pub(crate) fn on_contacts(&mut self, question: Question<A>, closer: Vec<Contact<A>>, took: Duration) {
         let Question(mut interview) = question;
         self.ended();
         self.requests += 1;
@@ -211,7 +211,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
                 .fastest
                 .min(u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1));
         }
-        let news = interview.on_told(closer);
+        let news = interview.on_contacts(closer);
         for (bucket, contact) in news.contacts {
             // Honest nodes leave out the requesting node, so do not count it for the others.
             if contact.id != self.own {
@@ -284,7 +284,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
     /// Handles a contact that a node has in this bucket.
     fn weigh(&mut self, bucket: u8, contact: Contact<A>, namer: NodeId) {
         let id = contact.id;
-        self.tally.told(bucket);
+        self.tally.named(bucket);
         let is_new = !self.nodes.contains_key(&id);
         self.hear(contact.clone());
         let Some(node) = self.nodes.get_mut(&id) else {

@@ -201,9 +201,9 @@ impl<A: WireAddress> Crawler<A> {
         let there = |state| matches!(state, State::Answered | State::Refused);
         let places = self.nodes.values().filter(|node| there(node.state));
         let ips = places.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
-        let census = |(bucket, Counted { told, alive, dead })| BucketCensus {
+        let census = |(bucket, Counted { named, alive, dead })| BucketCensus {
             bucket,
-            contacts: told as f64 / answered.max(1) as f64,
+            contacts: named as f64 / answered.max(1) as f64,
             known: alive + dead,
             dead,
         };

@@ -20,7 +20,7 @@ pub(crate) struct TableDump<A> {
     /// The bucket for the next request.
     bucket: u32,
     /// Ids in its answers, at most those of [`MAX_QUESTIONS`] answers.
-    told: BTreeSet<NodeId>,
+    named: BTreeSet<NodeId>,
     /// Consecutive requests without an answer.
     pub(super) unanswered: u8,
     /// Whether no other request is left, so a request that cannot be sent now is dropped.
@@ -41,7 +41,7 @@ impl<A> TableDump<A> {
         Self {
             contact,
             bucket: 0,
-            told: BTreeSet::new(),
+            named: BTreeSet::new(),
             unanswered: 0,
             alone: false,
         }
@@ -55,7 +55,7 @@ impl<A> TableDump<A> {
     }
 
     /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. The node itself does not count.
-    pub(crate) fn on_told(&mut self, closer: Vec<Contact<A>>) -> News<A> {
+    pub(crate) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> News<A> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
         let mut complete = closer.is_empty();
@@ -66,7 +66,7 @@ impl<A> TableDump<A> {
                 continue; // It shares all bits: the node itself.
             };
             complete |= shared < self.bucket;
-            if self.told.insert(contact.id) {
+            if self.named.insert(contact.id) {
                 contacts.push((bucket, contact));
             }
         }
@@ -88,17 +88,17 @@ mod tests {
     fn interviewed(table: &RoutingTable<u32>, k: usize) -> (BTreeSet<NodeId>, u32) {
         let mut interview = TableDump::new(Contact::new(table.local(), 0));
         let mut scratch = ClosestScratch::default();
-        let mut told = BTreeSet::new();
+        let mut named = BTreeSet::new();
         for questions in 1.. {
             let closest = table.closest(interview.target(), k, &mut scratch);
-            let news = interview.on_told(closest.map(|entry| *entry.contact).collect());
+            let news = interview.on_contacts(closest.map(|entry| *entry.contact).collect());
             for (bucket, contact) in news.contacts {
                 let shared = contact.id.distance(table.local().to_key()).leading_zeros();
                 assert_eq!(u32::from(bucket), shared);
-                assert!(told.insert(contact.id), "told twice");
+                assert!(named.insert(contact.id), "named twice");
             }
             if news.complete {
-                return (told, questions);
+                return (named, questions);
             }
         }
         unreachable!("questions are numbered without end");
@@ -122,8 +122,8 @@ mod tests {
             let buckets = table.deepest().map_or(0, |deepest| deepest + 1);
             prop_assume!(buckets < MAX_QUESTIONS);
             let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
-            let (told, questions) = interviewed(&table, k);
-            prop_assert_eq!(told, all);
+            let (named, questions) = interviewed(&table, k);
+            prop_assert_eq!(named, all);
             prop_assert!(questions <= buckets + 1, "{} questions for {} buckets", questions, buckets);
         }
 
@@ -135,7 +135,7 @@ mod tests {
                 // A new id in every answer, as near as the liar likes.
                 let mut id = answers.next().expect("more answers than questions");
                 id[..5].fill(0);
-                let news = interview.on_told(vec![Contact::new(NodeId::from_bytes(id), 1)]);
+                let news = interview.on_contacts(vec![Contact::new(NodeId::from_bytes(id), 1)]);
                 prop_assert_eq!(news.complete, question == MAX_QUESTIONS);
             }
         }
@@ -144,9 +144,9 @@ mod tests {
     #[test]
     fn a_node_that_returns_no_contacts_is_asked_once_and_its_own_id_is_ignored() {
         let itself = Contact::new(NodeId::from_bytes([7; 32]), 1);
-        let news = TableDump::new(itself).on_told(Vec::new());
+        let news = TableDump::new(itself).on_contacts(Vec::new());
         assert!(news.complete && news.contacts.is_empty());
-        let news = TableDump::new(itself).on_told(vec![itself; 32]);
+        let news = TableDump::new(itself).on_contacts(vec![itself; 32]);
         assert!(!news.complete && news.contacts.is_empty());
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn note(mentions: &mut Mentions, bucket: u8) {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Counted {
     /// Contacts in answers.
-    pub(super) told: u64,
+    pub(super) named: u64,
     /// Live contacts.
     pub(super) alive: u64,
     /// Dead contacts.
@@ -38,8 +38,8 @@ impl Tally {
     }
 
     /// Counts a contact in an answer.
-    pub(super) fn told(&mut self, bucket: u8) {
-        self.0[usize::from(bucket)].told += 1;
+    pub(super) fn named(&mut self, bucket: u8) {
+        self.0[usize::from(bucket)].named += 1;
     }
 
     /// Counts a contact whose state is known, `many` times.
@@ -61,7 +61,7 @@ impl Tally {
     /// The buckets with contacts, the most distant first.
     pub(super) fn buckets(&self) -> impl Iterator<Item = (u32, Counted)> {
         let all = (0..).zip(self.0.iter().copied());
-        all.filter(|(_, counted)| counted.told > 0)
+        all.filter(|(_, counted)| counted.named > 0)
     }
 }
 
@@ -73,7 +73,7 @@ mod tests {
     fn a_contact_is_counted_once_its_state_is_known() {
         let (mut tally, mut mentions) = (Tally::new(), Mentions::new());
         for bucket in [3, 0, 3, 3] {
-            tally.told(bucket);
+            tally.named(bucket);
             note(&mut mentions, bucket);
         }
         assert!(
@@ -82,9 +82,9 @@ mod tests {
                 .all(|(_, counted)| counted.alive + counted.dead == 0)
         );
         tally.settle(mentions, false);
-        tally.told(3);
+        tally.named(3);
         tally.count(3, true, 1);
-        let counted = |told, alive, dead| Counted { told, alive, dead };
+        let counted = |named, alive, dead| Counted { named, alive, dead };
         let buckets: Vec<_> = tally.buckets().collect();
         assert_eq!(buckets, [(0, counted(1, 0, 1)), (3, counted(4, 1, 3))]);
     }

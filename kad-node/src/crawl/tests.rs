@@ -94,7 +94,7 @@ impl World {
                 true => walk.on_failed(question, QueryError::Unanswered),
                 false => {
                     let closer = self.closer(&question);
-                    walk.on_told(question, closer, Duration::from_millis(3));
+                    walk.on_contacts(question, closer, Duration::from_millis(3));
                 }
             }
         }
@@ -108,10 +108,11 @@ impl World {
             if self.dead.contains(&place) {
                 continue;
             }
-            let told = self.tables[place as usize].contacts();
+            let named = self.tables[place as usize].contacts();
             todo.extend(
-                told.map(|entry| entry.contact.address)
-                    .filter(|&told| heard.insert(told)),
+                named
+                    .map(|entry| entry.contact.address)
+                    .filter(|&named| heard.insert(named)),
             );
         }
         heard.remove(&0);
@@ -155,7 +156,7 @@ proptest! {
         }
         let counted: BTreeMap<u32, (u64, u64)> =
             walk.tally.buckets().map(|(bucket, counted)| (bucket, (counted.alive, counted.dead))).collect();
-        prop_assert!(walk.tally.buckets().all(|(_, counted)| counted.told == counted.alive + counted.dead));
+        prop_assert!(walk.tally.buckets().all(|(_, counted)| counted.named == counted.alive + counted.dead));
         prop_assert_eq!(counted, tables);
         prop_assert_eq!(walk.unanswered, 2 * heard.intersection(&world.dead).count() as u64);
     }
@@ -205,7 +206,7 @@ fn a_node_is_dead_after_two_lost_requests_but_not_after_a_refusal() {
     assert_eq!(state(&walk, 2), State::Refused);
     let again = walk.next().unwrap();
     assert_eq!(again.0.contact, contact(1, 1));
-    walk.on_told(again, Vec::new(), Duration::from_millis(1));
+    walk.on_contacts(again, Vec::new(), Duration::from_millis(1));
     assert_eq!(state(&walk, 1), State::Answered);
     assert!(walk.next().is_none());
 }
@@ -214,13 +215,13 @@ fn a_node_is_dead_after_two_lost_requests_but_not_after_a_refusal() {
 fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
     let mut walk = walker([contact(1, 1)]);
     let question = walk.next().unwrap();
-    walk.on_told(question, vec![contact(1 << 63, 1)], Duration::from_millis(1));
+    walk.on_contacts(question, vec![contact(1 << 63, 1)], Duration::from_millis(1));
     let (next, new) = (walk.next().unwrap(), walk.next().unwrap());
     assert_eq!(
         (next.0.contact.address, new.0.contact.id),
         (1, contact(1 << 63, 1).id)
     );
-    walk.on_told(new, Vec::new(), Duration::from_millis(1));
+    walk.on_contacts(new, Vec::new(), Duration::from_millis(1));
     walk.on_failed(next, QueryError::Unanswered);
     let again = walk.next().unwrap();
     walk.on_failed(again, QueryError::Unanswered);
@@ -234,13 +235,13 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let (notifier, moved) = (walk.next().unwrap(), walk.next().unwrap());
     let places = (20..30).map(|place| contact(2, place));
     // Only the first answer of a node with a contact counts, so ten nodes name it.
-    walk.on_told(notifier, Vec::new(), Duration::from_millis(1));
+    walk.on_contacts(notifier, Vec::new(), Duration::from_millis(1));
     let mut tellers: Vec<_> = (0..10).map(|n| contact(10 + n, 10 + n as u32)).collect();
     let mut tell = |walk: &mut Crawler<u32>, places: Vec<Contact<u32>>| {
         for place in places {
             let notifier = tellers.pop().expect("one for each place");
             let question = Question(super::table_dump::TableDump::new(notifier));
-            walk.on_told(question, vec![place], Duration::from_millis(1));
+            walk.on_contacts(question, vec![place], Duration::from_millis(1));
         }
     };
     let mut places: Vec<_> = places.collect();
@@ -263,9 +264,9 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let again = walk.next().unwrap();
     walk.on_failed(again, QueryError::Unanswered);
     assert_eq!(state(&walk, 2), State::Dead);
-    walk.on_told(notifier, vec![contact(2, 21)], Duration::from_millis(1));
+    walk.on_contacts(notifier, vec![contact(2, 21)], Duration::from_millis(1));
     while let Some(question) = walk.next() {
-        walk.on_told(question, Vec::new(), Duration::from_millis(1));
+        walk.on_contacts(question, Vec::new(), Duration::from_millis(1));
     }
     assert_eq!(state(&walk, 2), State::Answered);
     assert_eq!(walk.nodes[&contact(2, 0).id].address, 21);
@@ -296,7 +297,7 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
         }
         let question: Question<u32> = flying.swap_remove(world.dice.below(flying.len()));
         let closer = world.closer(&question);
-        walk.on_told(question, closer, Duration::from_millis(3));
+        walk.on_contacts(question, closer, Duration::from_millis(3));
     }
     assert!(refused > 0);
     assert_eq!(walk.nodes.len(), 149);
@@ -336,7 +337,7 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
             Contact::new(id, dice.roll() as u32)
         };
         let lies = (0..kad_core::MAX_CLOSER).map(|_| lie(&mut dice)).collect();
-        walk.on_told(question, lies, Duration::ZERO);
+        walk.on_contacts(question, lies, Duration::ZERO);
     }
     assert_eq!(walk.nodes.len(), 500);
     assert_eq!(questions, 500 * MAX_QUESTIONS);
@@ -367,12 +368,12 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
         match question.0.contact.address {
             LIAR => {
                 answers += 1;
-                walk.on_told(question, made_up(answers).collect(), took);
+                walk.on_contacts(question, made_up(answers).collect(), took);
             }
             // The honest node answers last, with the correct address of a node that the malicious one has named too.
             1 if !flying.is_empty() => flying.insert(0, question),
-            1 => walk.on_told(question, vec![real], took),
-            3 => walk.on_told(question, Vec::new(), took),
+            1 => walk.on_contacts(question, vec![real], took),
+            3 => walk.on_contacts(question, Vec::new(), took),
             _ => {
                 silent += 1;
                 walk.on_failed(question, QueryError::Unanswered);

@@ -19,7 +19,7 @@ pub enum Dialler {
 /// Inputs of [`Punch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// The coordinator tells both peers to begin.
+    /// The coordinator signals both peers to begin.
     Go {
         /// Delay before the first punch, at most two seconds.
         wait: Duration,

@@ -62,7 +62,7 @@ pub enum Event {
 /// Outputs of [`Relay`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Tell a peer that it has a reservation.
+    /// Notify a peer that it has a reservation.
     Reserved {
         /// The peer.
         peer: NodeId,
@@ -76,7 +76,7 @@ pub enum Action {
         /// The reason.
         why: Refusal,
     },
-    /// Tell both ends of their session and its limits ([`RelayConfig`]).
+    /// Notify both ends of their session and its limits ([`RelayConfig`]).
     Opened {
         /// The session.
         session: SessionId,
@@ -85,7 +85,7 @@ pub enum Action {
         /// The peer with the reservation.
         to: NodeId,
     },
-    /// Tell both ends that their session is closed, if they are still connected.
+    /// Notify both ends that their session is closed, if they are still connected.
     Closed {
         /// The session.
         session: SessionId,
@@ -147,7 +147,7 @@ pub enum Reason {
     /// The session does not exist.
     NoSession,
     /// It comes from neither end.
-    Stranger,
+    UnknownSender,
     /// It is empty or too large.
     Size,
     /// The session has reached its limit of time or bytes.

@@ -72,7 +72,7 @@ fn datagrams_go_between_the_two_ends_of_a_session_and_nowhere_else() {
         relay.forward(at(1), session, leg(1), 1200),
         Verdict::Forward { to: leg(2) }
     );
-    let dropped = Verdict::Drop(Reason::Stranger);
+    let dropped = Verdict::Drop(Reason::UnknownSender);
     assert_eq!(relay.forward(at(1), session, leg(3), 1200), dropped);
     let other_port = SocketAddr::new(leg(2).ip(), 4002);
     assert_eq!(relay.forward(at(1), session, other_port, 1200), dropped);
@@ -103,7 +103,7 @@ fn a_session_end_moves_only_with_the_connection_of_its_peer() {
     let session = open(&mut relay, 0, 2, 1);
     assert_eq!(
         relay.forward(at(0), session, leg(9), 1),
-        Verdict::Drop(Reason::Stranger)
+        Verdict::Drop(Reason::UnknownSender)
     );
     tell(
         &mut relay,
@@ -119,7 +119,7 @@ fn a_session_end_moves_only_with_the_connection_of_its_peer() {
     );
     assert_eq!(
         relay.forward(at(0), session, leg(1), 1),
-        Verdict::Drop(Reason::Stranger)
+        Verdict::Drop(Reason::UnknownSender)
     );
     let later = open(&mut relay, 0, 3, 1);
     assert_eq!(

@@ -55,7 +55,7 @@ pub(crate) struct Circuit {
     go: mpsc::Sender<Duration>,
     gos: Mutex<Option<mpsc::Receiver<Duration>>>,
     /// Whether both ends have exchanged candidates.
-    pub(crate) told: AtomicBool,
+    pub(crate) is_reported: AtomicBool,
     circuits: Arc<Circuits>,
 }
 
@@ -69,7 +69,7 @@ impl Circuit {
             arrived,
             go,
             gos: Mutex::new(Some(gos)),
-            told: AtomicBool::new(false),
+            is_reported: AtomicBool::new(false),
             circuits: circuits.clone(),
         });
         circuits

@@ -200,7 +200,7 @@ fn of_peer_record(
         .map(|address| Target {
             address,
             kind: PathKind::Lan,
-            why: "dialled where it was heard in the own network",
+            why: "dialled where it was heard in the local network",
         });
     heard.chain(ranked.filter_map(target)).collect()
 }

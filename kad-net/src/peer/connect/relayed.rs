@@ -141,7 +141,7 @@ pub(crate) fn asked(network: &Arc<PeerNetwork>, asked: ReachStream) {
             return refuse(&mut send, &mut recv, code::TOO_SLOW);
         };
         // One attempt for each inbound circuit; the end that opened a circuit starts its own.
-        let first = circuit.arrived && !circuit.told.swap(true, Ordering::Relaxed);
+        let first = circuit.arrived && !circuit.is_reported.swap(true, Ordering::Relaxed);
         if let Some((class, candidates)) = answered.filter(|_| first) {
             let attempt = Attempt::new(network, session, circuit, connection);
             attempt.run(class, candidates, false).await;
@@ -161,7 +161,7 @@ async fn answer(
         return None;
     };
     let request = ReachRequest::decode(&Bytes::from(frame), network.connector.scope());
-    let (frame, told) = match request {
+    let (frame, result) = match request {
         Ok(request) => match &request {
             ReachRequest::Candidates { class, candidates } => {
                 let (own, ours) = own(network, &circuit.opened);
@@ -178,7 +178,7 @@ async fn answer(
     // If the peer is gone, its connection reports that.
     send.write_chunk(frame.ok()?).await.ok()?;
     send.finish().ok()?;
-    told
+    result
 }
 
 fn refuse(send: &mut SendStream, recv: &mut RecvStream, code: quinn::VarInt) {

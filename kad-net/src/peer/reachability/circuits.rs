@@ -221,7 +221,7 @@ impl Sessions {
     pub(crate) fn end(&self, relay: NodeId, session: SessionId) -> bool {
         let over = self.open.lock().get(&(relay, session)).map(|it| it.over.clone());
         over.is_some_and(|over| {
-            over.tell();
+            over.notify();
             true
         })
     }
@@ -242,8 +242,8 @@ impl Sessions {
     fn is_full_of(&self, relay: NodeId) -> bool {
         let first = (relay, SessionId(0));
         let all = self.open.lock();
-        let mut told = all.range(first..=(relay, SessionId(u64::MAX)));
-        told.nth(MAX_PER_RELAY - 1).is_some()
+        let mut of_relay = all.range(first..=(relay, SessionId(u64::MAX)));
+        of_relay.nth(MAX_PER_RELAY - 1).is_some()
     }
 
     fn forget(&self, relay: NodeId, session: SessionId) {
@@ -269,17 +269,17 @@ pub(crate) struct CircuitOffer {
 
 /// Creates the route for a circuit; `None` if there are too many or it exists. The relay is notified if this node had
 /// opened it.
-pub(crate) fn begin(network: &Arc<PeerNetwork>, link: &InUse, told: &CircuitOffer) -> Option<Opened> {
+pub(crate) fn begin(network: &Arc<PeerNetwork>, link: &InUse, offer: &CircuitOffer) -> Option<Opened> {
     let sessions = &network.reach.sessions;
     let relay = link.link().peer;
     // Outbound circuits have other limits.
-    let may = told.side == Side::Opener || !sessions.is_full_of(relay);
-    let route = may.then(|| network.sideband.route(link.link().at, told.session));
+    let may = offer.side == Side::Opener || !sessions.is_full_of(relay);
+    let route = may.then(|| network.sideband.route(link.link().at, offer.session));
     let Some(route) = route.flatten() else {
-        if told.side == Side::Opener {
+        if offer.side == Side::Opener {
             let _ = sessions.closing.try_send(Closing {
                 link: link.clone(),
-                session: told.session,
+                session: offer.session,
             });
         }
         return None;
@@ -290,16 +290,16 @@ pub(crate) fn begin(network: &Arc<PeerNetwork>, link: &InUse, told: &CircuitOffe
         over: over.clone(),
         link: link.link().clone(),
     };
-    sessions.open.lock().insert((relay, told.session), running);
+    sessions.open.lock().insert((relay, offer.session), running);
     Some(Opened {
         route,
-        session: told.session,
-        peer: told.peer,
-        side: told.side,
+        session: offer.session,
+        peer: offer.peer,
+        side: offer.side,
         relay,
-        peer_host: told.peer_host,
-        seen: told.seen,
-        limits: told.limits,
+        peer_host: offer.peer_host,
+        seen: offer.seen,
+        limits: offer.limits,
         link: link.clone(),
         over,
         network: network.clone(),
@@ -339,7 +339,7 @@ pub(crate) async fn open(
                 seen,
                 limits,
             } => {
-                let told = CircuitOffer {
+                let offer = CircuitOffer {
                     session,
                     peer,
                     side: Side::Opener,
@@ -347,7 +347,7 @@ pub(crate) async fn open(
                     seen,
                     limits,
                 };
-                begin(&network, &link, &told).ok_or(NotOpened::TooMany)
+                begin(&network, &link, &offer).ok_or(NotOpened::TooMany)
             }
             _ => Err(NotOpened::Silent),
         }
@@ -375,7 +375,7 @@ pub(crate) async fn meet(network: &PeerNetwork, opened: &Opened) -> Result<Durat
 #[derive(Default)]
 struct Over {
     so: AtomicBool,
-    told: Notify,
+    changed: Notify,
 }
 
 impl Over {
@@ -383,18 +383,18 @@ impl Over {
         self.so.load(Ordering::Acquire)
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         self.so.store(true, Ordering::Release);
-        self.told.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     async fn wait(&self) {
-        let told = self.told.notified();
-        tokio::pin!(told);
+        let changed = self.changed.notified();
+        tokio::pin!(changed);
         // Enabled first, so that no notification is missed.
-        told.as_mut().enable();
+        changed.as_mut().enable();
         if !self.is_so() {
-            told.await;
+            changed.await;
         }
     }
 }

@@ -120,7 +120,7 @@ impl PeerSession {
         let needs_path = !inner.connections.is_empty() && !inner.ended;
         // Sent under the lock, so that the latest value is the last one.
         self.needs_path
-            .send_if_modified(|told| std::mem::replace(told, needs_path) != needs_path);
+            .send_if_modified(|reported| std::mem::replace(reported, needs_path) != needs_path);
         drop(inner);
         Due { failed, next, end }
     }

@@ -308,16 +308,16 @@ impl PeerSession {
         inner.drop_dead();
         let best = inner.best(self.all.local, self.peer).cloned();
         // Sent under the lock, so that the latest value is the last one.
-        let changed = self.best.send_if_modified(|told| {
-            let same = told.as_ref().map(|path| path.number) == best.as_ref().map(|path| path.number);
+        let changed = self.best.send_if_modified(|reported| {
+            let same = reported.as_ref().map(|path| path.number) == best.as_ref().map(|path| path.number);
             if !same {
-                told.clone_from(&best);
+                reported.clone_from(&best);
             }
             !same
         });
         let healthy = best.as_ref().is_some_and(|best| !best.is_suspect());
         self.healthy
-            .send_if_modified(|told| std::mem::replace(told, healthy) != healthy);
+            .send_if_modified(|reported| std::mem::replace(reported, healthy) != healthy);
         let kind_told = best
             .as_ref()
             .is_none_or(|best| self.report.borrow().kind == Some(best.kind()));

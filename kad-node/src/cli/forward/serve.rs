@@ -151,7 +151,7 @@ async fn serve(listener: Listener, allowed: Arc<ForwardArgs>) {
         requests: FairSemaphore::new(MAX_ASKING),
         connections: FairSemaphore::new(MAX_SERVED),
     });
-    let strangers = Arc::new(Limits {
+    let not_admitted = Arc::new(Limits {
         requests: FairSemaphore::new(MAX_REFUSED),
         connections: limits.connections.clone(),
     });
@@ -168,7 +168,7 @@ async fn serve(listener: Listener, allowed: Arc<ForwardArgs>) {
             tracing::warn!(refused, "{}", why.here());
         }
         // Its first requests are answered with the reason.
-        let refusing = serve_connection(connection, allowed.clone(), strangers.clone());
+        let refusing = serve_connection(connection, allowed.clone(), not_admitted.clone());
         tokio::spawn(timeout(REQUEST_WITHIN, refusing));
     }
 }

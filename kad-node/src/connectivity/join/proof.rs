@@ -1,18 +1,18 @@
 //! Proof of reachability before a node joins.
 //!
-//! Only nodes to which this one has never sent a packet ("strangers") can prove that it is reachable
+//! Only nodes to which this one has never sent a packet can prove that it is reachable
 //! (`kad_net::nat::reachability`). A joining node contacts its whole neighbourhood: in a small network, every server.
-//! Then no stranger is left, and a reachable node would stay in client mode. So it first contacts a few nodes, which
-//! report its address and have strangers probe it, and joins afterwards:
+//! Then no uncontacted node is left, and a reachable node would stay in client mode. So it first contacts a few nodes,
+//! which report its address and have uncontacted nodes probe it, and joins afterwards:
 //!
 //! - **Two bootstrap nodes, and two nodes near to its own id.** All joining nodes use the bootstrap nodes, while the
 //!   other two differ.
-//! - **One more each second** while the contacted nodes cannot help, as long as enough strangers are left.
-//! - **Longer while there is progress.** The node waits for up to 20 seconds after a first stranger has reached it, or
-//!   while a helper is being asked, as machines may be busy. Behind a NAT, where probes were sent but none arrived, it
-//!   waits for five.
+//! - **One more each second** while the contacted nodes cannot help, as long as enough uncontacted nodes are left.
+//! - **Longer while there is progress.** The node waits for up to 20 seconds after a first uncontacted node has reached
+//!   it, or while a helper is being asked, as machines may be busy. Behind a NAT, where probes were sent but none
+//!   arrived, it waits for five.
 //!
-//! Later packets of strangers count as always.
+//! Later packets of uncontacted nodes count as always.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -45,14 +45,15 @@ const ONE_MORE_AFTER: Duration = Duration::from_secs(1);
 /// Helpers that a proof needs, in two address groups.
 const HELPERS: usize = 2;
 
-/// Strangers that a proof needs, to probe this node.
-const STRANGERS: usize = 3;
+/// Uncontacted nodes that a proof needs, to probe this node.
+const PROBERS: usize = 3;
 
 /// How long a node waits for the proof before it joins without it. Three checks in sequence take about ten round trips,
 /// and a lost probe is awaited for four seconds. A node behind a NAT always waits this long, once.
 pub(crate) const PROOF_WITHIN: Duration = Duration::from_secs(5);
 
-/// The timeout is multiplied by this while a helper is being asked, or after a first stranger has reached the node.
+/// The timeout is multiplied by this while a helper is being asked, or after a first uncontacted node has reached the
+/// node.
 const LONGER: u32 = 4;
 
 /// The proof that a node is reachable, which is awaited before it joins.
@@ -64,8 +65,8 @@ pub(crate) struct Proof<A> {
 }
 
 impl<A: WireAddress> Proof<A> {
-    /// Contacts a few more nodes besides `dialled`, and waits until strangers have reached this node. The `saved`
-    /// contacts of the last run were not contacted yet.
+    /// Contacts a few more nodes besides `dialled`, and waits until uncontacted nodes have reached this node. The
+    /// `saved` contacts of the last run were not contacted yet.
     pub(super) async fn find<T: Transport<Address = A>>(
         self,
         transport: &T,
@@ -108,7 +109,7 @@ impl<A: WireAddress> Proof<A> {
         let Some(more) = to_contact(dialled.len(), others.len()) else {
             return Found::TooFew;
         };
-        let spare = others.len().saturating_sub(STRANGERS);
+        let spare = others.len().saturating_sub(PROBERS);
         let candidates = spread(&dialled, others).into_iter().take(spare);
         self.wait(transport, candidates, dialled.len(), more).await
     }
@@ -195,7 +196,7 @@ impl<A: WireAddress> Proof<A> {
 
 /// Result of waiting for the proof.
 enum Found {
-    /// Strangers have reached this node.
+    /// Uncontacted nodes have reached this node.
     Proven,
     /// Too few nodes are known for a proof.
     TooFew,
@@ -208,7 +209,7 @@ async fn dial<T: Transport>(transport: &T, contact: Contact<T::Address>) -> bool
     identify_at(transport, &contact.address).await.is_ok()
 }
 
-/// Whether strangers have reached this node.
+/// Whether uncontacted nodes have reached this node.
 fn is_proven<A>(presence: &Reachability<A>) -> bool {
     let mut candidates = presence.peer_record.candidates.iter();
     presence.role == Role::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
@@ -226,9 +227,9 @@ fn others<A>(own: NodeId, dialled: &[Contact<A>], known: Vec<Contact<A>>) -> Vec
     others
 }
 
-/// How many more nodes to contact, so that enough strangers are left; `None` if there are too few for a proof.
+/// How many more nodes to contact, so that enough uncontacted nodes are left; `None` if there are too few for a proof.
 fn to_contact(dialled: usize, others: usize) -> Option<usize> {
-    let spare = others.checked_sub(STRANGERS)?;
+    let spare = others.checked_sub(PROBERS)?;
     let more = MET_BEFORE.saturating_sub(dialled).min(spare);
     (dialled + more >= HELPERS).then_some(more)
 }

@@ -78,7 +78,7 @@ impl Driver {
         self.act(out);
     }
 
-    /// Asks the target, and tells the client whether it probes.
+    /// Asks the target, and reports to the client whether it probes.
     fn delegate(
         &self,
         inbound: Request,
@@ -122,7 +122,7 @@ impl Driver {
         if !self.relays.contains_key(&link.link().peer) {
             return Err(ReachRefusal::NoReservation);
         }
-        let told = CircuitOffer {
+        let offer = CircuitOffer {
             session,
             peer: from,
             side: Side::Answerer,
@@ -130,7 +130,7 @@ impl Driver {
             seen,
             limits,
         };
-        let opened = begin(&self.network, link, &told).ok_or(ReachRefusal::Full)?;
+        let opened = begin(&self.network, link, &offer).ok_or(ReachRefusal::Full)?;
         let queued = self
             .network
             .reach
