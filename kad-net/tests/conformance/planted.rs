@@ -147,7 +147,7 @@ impl<T: Transport> Transport for Planted<T> {
             Fault::NeverDialsAgain
                 if had_answer && !answer.warm && others == 0 && self.inner.stats().dialled > 1 =>
             {
-                pending().await
+                pending::<()>().await;
             }
             Fault::CutsFrames => answer.frame.truncate(16 * 1024),
             Fault::MixesUpAnswers if others > 0 => answer.frame = Bytes::from_static(b"of another"),

@@ -119,7 +119,7 @@ pub fn drive<T>(
                     query, event, effort, ..
                 } => {
                     if let Some((node, note)) = under_way.remove(&query) {
-                        let event = Some(event);
+                        let event = Some(*event);
                         end(
                             world,
                             Done {

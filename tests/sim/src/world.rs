@@ -168,7 +168,7 @@ pub enum Happening {
         /// The id of the query in the world.
         query: QueryId,
         /// The event that ended it, with the outcome.
-        event: Event<Place>,
+        event: Box<Event<Place>>,
         /// The cost of the query.
         effort: QueryStats,
     },

@@ -168,7 +168,7 @@ impl Load {
                     query, event, effort, ..
                 } => {
                     if let Some((node, target)) = self.under_way.remove(&query) {
-                        let found = match event {
+                        let found = match *event {
                             Event::Closest(Finished {
                                 result: Ok(closest), ..
                             }) => closest.0.first().map(|contact| contact.id),

@@ -209,7 +209,7 @@ impl Driver {
                 query, event, effort, ..
             } => {
                 if let Some(asked) = self.asked.remove(&query) {
-                    self.finished(world, &asked, event, &effort);
+                    self.finished(world, &asked, *event, &effort);
                 }
             }
             Happening::Down { node } => {

@@ -118,7 +118,7 @@ impl World {
         self.told.push_back(Happening::Finished {
             node: number as usize,
             query,
-            event,
+            event: Box::new(event),
             effort: stats,
         });
     }
