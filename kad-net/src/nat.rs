@@ -23,7 +23,7 @@
 //! - [`punch`]: one hole-punching attempt between two peers.
 //! - [`reservations`]: the relays at which a node in client mode holds reservations (Circuit Relay v2).
 //! - [`relay`]: limits on the traffic that this node forwards for others.
-//! - [`model`]: simulated NATs, for tests and simulators only.
+//! - `model` (feature `nat-model`): simulated NATs, for tests and simulators.
 //!
 //! Like `kad_core::Kademlia`, each machine changes only in `handle(now, event, out)`, which never fails and appends
 //! actions to `out`; `poll_timeout` returns when `Event::Timeout` is due. None has a clock, a socket or a thread. The
@@ -41,6 +41,7 @@ pub mod contacted;
 pub mod coordinator;
 pub mod dial_back;
 mod keyed_rng;
+#[cfg(any(test, feature = "nat-model"))]
 pub mod model;
 pub mod observation;
 pub(crate) mod prefix;
