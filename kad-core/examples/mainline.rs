@@ -1,7 +1,7 @@
 //! One state machine, two networks: `Kademlia` as a client of BitTorrent's Mainline DHT.
 //!
 //! ```sh
-//! cargo run -p kad-core --features mainline --example mainline -- dht.libtorrent.org:25401
+//! cargo run -p kad-core --features std,mainline --example mainline -- dht.libtorrent.org:25401
 //! ```
 //!
 //! The argument is any node of the DHT. Each line of standard input is a command: `announce TOPIC PORT`, `peers TOPIC`,
@@ -12,11 +12,11 @@
 use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kad_core::mainline::{Answer, Client, Id, Item, OperationId, Output};
 use kad_core::wire::Scope;
-use kad_core::{Keypair, Now, UnixTime};
+use kad_core::{Keypair, Now};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
@@ -35,7 +35,7 @@ impl Driver {
         };
         let start = Instant::now();
         Ok(Self {
-            client: Client::new(scope, random()?, now(start)),
+            client: Client::new(scope, random()?, Now::system(start)),
             socket: UdpSocket::bind(if entry.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?,
             start,
         })
@@ -43,7 +43,7 @@ impl Driver {
 
     /// Starts an operation, and drives the client until it has finished.
     fn run(&mut self, start: impl FnOnce(&mut Client, Now) -> OperationId) -> Result<Vec<Answer>> {
-        let operation = start(&mut self.client, now(self.start));
+        let operation = start(&mut self.client, Now::system(self.start));
         let mut buffer = [0; 2048];
         loop {
             while let Some(output) = self.client.poll_output() {
@@ -57,14 +57,18 @@ impl Driver {
                     Output::Finished { answers, .. } => return Ok(answers),
                 }
             }
-            let pause = self.client.poll_timeout().since(now(self.start).monotonic);
+            let pause = self
+                .client
+                .poll_timeout()
+                .since(Now::system(self.start).monotonic);
             self.socket
                 .set_read_timeout(Some(pause.max(Duration::from_micros(1))))?;
             match self.socket.recv_from(&mut buffer) {
-                Ok((length, from)) => self
-                    .client
-                    .handle_datagram(now(self.start), from, &buffer[..length]),
-                Err(_) => self.client.handle_timeout(now(self.start)),
+                Ok((length, from)) => {
+                    self.client
+                        .handle_datagram(Now::system(self.start), from, &buffer[..length]);
+                }
+                Err(_) => self.client.handle_timeout(Now::system(self.start)),
             }
         }
     }
@@ -112,13 +116,6 @@ impl Driver {
             "the item is {}",
             item.value().unwrap_or_else(|| item.encoded()).escape_ascii()
         ))
-    }
-}
-
-fn now(start: Instant) -> Now {
-    Now {
-        monotonic: kad_core::Instant::ZERO + start.elapsed(),
-        unix: UnixTime::default() + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kad_core::wire::{Codec, Datagrams, Scope};
 use kad_core::*;
@@ -28,19 +28,21 @@ impl Node {
     fn new(secret: u8, rules: Rules) -> Result<Self> {
         let keypair = Keypair::from_secret(&[secret; 32]); // A real node reads a random secret from a file.
         let (start, random) = (Instant::now(), RandomState::new().hash_one(secret));
+        let (id, now) = (keypair.node_id(), Now::system(start));
         Ok(Self {
-            core: Kademlia::new(keypair.node_id(), Config::default().into(), random, now(start)),
+            core: Kademlia::new(id, Config::default().into(), random, now),
             outbox: Outbox::new(),
             datagrams: Datagrams::new(keypair, Codec::new(rules, Scope::Any), random),
             socket: UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?,
             start,
-            deadline: kad_core::Instant::ZERO,
+            deadline: now.monotonic,
             records: BTreeMap::new(),
         })
     }
 
     fn ask(&mut self, command: Command<SocketAddr>) -> Result<Event<SocketAddr>> {
-        self.core.query(now(self.start), command, &mut self.outbox);
+        self.core
+            .query(Now::system(self.start), command, &mut self.outbox);
         self.run()
     }
 
@@ -54,10 +56,10 @@ impl Node {
                     Output::Store { id, op } => {
                         let reply = self.store(op);
                         let input = Input::Store { id, reply };
-                        self.core.handle(now(self.start), input, &mut self.outbox);
+                        self.core.handle(Now::system(self.start), input, &mut self.outbox);
                     }
                     output => {
-                        if let Some((to, datagram)) = self.datagrams.encode(now(self.start), output) {
+                        if let Some((to, datagram)) = self.datagrams.encode(Now::system(self.start), output) {
                             // The core has a timeout for each request.
                             let _ = self.socket.send_to(&datagram, to);
                         }
@@ -65,7 +67,7 @@ impl Node {
                 }
             }
             let input = self.receive()?;
-            self.core.handle(now(self.start), input, &mut self.outbox);
+            self.core.handle(Now::system(self.start), input, &mut self.outbox);
         }
     }
 
@@ -73,13 +75,16 @@ impl Node {
     fn receive(&mut self) -> Result<Input<SocketAddr>> {
         let mut datagram = [0; 1 << 16];
         loop {
-            let pause = self.deadline.since(now(self.start).monotonic);
+            let pause = self.deadline.since(Now::system(self.start).monotonic);
             if pause.is_zero() {
                 return Ok(Input::Timeout);
             }
             self.socket.set_read_timeout(Some(pause))?;
             if let Ok((length, from)) = self.socket.recv_from(&mut datagram) {
-                match self.datagrams.decode(now(self.start), &datagram[..length], from) {
+                match self
+                    .datagrams
+                    .decode(Now::system(self.start), &datagram[..length], from)
+                {
                     Ok(input) => return Ok(input),
                     Err(Some(refusal)) => drop(self.socket.send_to(&refusal, from)),
                     Err(None) => {}
@@ -113,13 +118,6 @@ impl Node {
     }
 }
 
-fn now(start: Instant) -> Now {
-    Now {
-        monotonic: kad_core::Instant::ZERO + start.elapsed(),
-        unix: UnixTime::default() + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(),
-    }
-}
-
 pub(crate) fn main() -> Result<()> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("example", &parameters), &parameters);
@@ -137,15 +135,12 @@ pub(crate) fn main() -> Result<()> {
         let contacts = contacts.clone();
         println!("{:?}", node.ask(Command::Bootstrap { contacts })?);
     }
-    let now = now(writer.start).unix;
+    let now = Now::system(writer.start).unix;
     let record = Record::immutable(b"hello", now + Duration::from_secs(3600), &rules, now)?;
     let key = record.key();
     println!("{:?}", writer.ask(Command::put(record))?);
-    match reader.ask(Command::get(key))? {
-        Event::Found(Finished {
-            result: Ok(found), ..
-        }) if !found.records.is_empty() => println!("{:?}", found.records[0].value()),
-        other => return Err(format!("{other:?}").into()),
-    }
+    let read = reader.ask(Command::get(key))?;
+    let found: outcome::Found<_> = read.finished().ok_or("another event")?.result?;
+    println!("{:?}", found.records.first().ok_or("not found")?.value());
     Ok(())
 }

@@ -94,3 +94,24 @@ pub struct Now {
     /// For expiries. May jump.
     pub unix: UnixTime,
 }
+
+#[cfg(feature = "std")]
+impl UnixTime {
+    /// Reads the wall clock of the operating system. A time before 1970 counts as 1970.
+    #[must_use]
+    pub fn system() -> Self {
+        Self::default() + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+    }
+}
+
+#[cfg(feature = "std")]
+impl Now {
+    /// Reads both clocks of the operating system, for drivers. `origin` is the same in all calls for one node.
+    #[must_use]
+    pub fn system(origin: std::time::Instant) -> Self {
+        Self {
+            monotonic: Instant::ZERO + origin.elapsed(),
+            unix: UnixTime::system(),
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! The clocks of a node.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use kad_core::{Now, UnixTime};
 use tokio::time::Instant;
@@ -34,6 +34,5 @@ impl Clock {
 
 /// The time of the wall clock.
 pub(crate) fn unix_now() -> UnixTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixTime::from_secs(since.as_secs())
+    UnixTime::system()
 }

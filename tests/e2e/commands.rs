@@ -224,6 +224,8 @@ fn a_mutable_record_is_written_read_and_deleted_if_the_version_matches() {
     assert!(run(&read).failure(1).contains("no record"));
     assert_eq!(put(&[], b"again").json()["seq"], 4);
     assert_eq!(run(&read).text(), "again");
+    let mistyped = run(&["delete-mutable", "--key", path(&key_file), "--salt", "staus", &at]);
+    assert!(mistyped.stderr.contains("no such record"), "{mistyped:?}");
 }
 
 #[test]
@@ -272,6 +274,9 @@ fn watch_prints_each_version_up_to_the_given_count() {
         "{words:?}"
     );
     assert_eq!(words.lines().count(), 1);
+
+    let sentence = run(&["watch", &daemons[0].id.to_string(), "--salt", "news", &at]).failure(2);
+    assert!(sentence.contains("give its public key"), "{sentence}");
 }
 
 #[test]

@@ -277,6 +277,13 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
     assert_eq!(run(&pin).json(), json!({ "running": true, "added": 1 }));
     assert_eq!(daemon.says()["pinned"], key.as_str());
     assert_eq!(run(&pin).json()["added"], 0);
+    let with_role = run(&["pin", "add", &key, "--data", path(&data), "--role", "client"]);
+    assert!(
+        with_role.status.success() && with_role.stderr.contains("keeps its options"),
+        "{with_role:?}"
+    );
+    let sentence = run(&["pin", "add", &key, "--data", path(&data.join("key"))]).failure(2);
+    assert!(sentence.contains("is a file"), "{sentence}");
     let listed = run(&["pin", "ls", "--data", path(&data), "--json", &at]).json();
     assert_eq!(
         (&listed["pinned"][0]["key"], &listed["pinned"][0]["what"]),

@@ -124,16 +124,22 @@ pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer,
 /// [`ask`], where the node has to run.
 pub(crate) async fn ask_running(data: &Path, request: &Request) -> Result<Answer, Failure> {
     ask(data, request).await.unwrap_or_else(|| {
-        let (is_file, data) = (data.is_file(), data.display());
-        if is_file {
-            return Err(Failure::usage(format!(
-                "{data} is a file; give the data directory of a node with --data"
-            )));
+        if data.is_file() {
+            return Err(not_a_directory(data));
         }
+        let data = data.display();
         Err(Failure::negative(format!(
             "no node runs with {data}; start it with 'kad-node run --data {data}'"
         )))
     })
+}
+
+/// The error for a file in place of a data directory.
+pub(crate) fn not_a_directory(data: &Path) -> Failure {
+    let data = data.display();
+    Failure::usage(format!(
+        "{data} is a file; give the data directory of a node with --data"
+    ))
 }
 
 /// Fields of an answer that a command reads.

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
 use super::client::{named_instead, with_lone_node, with_node};
-use super::parse::{millis, now, parse_key, parse_node_id};
+use super::parse::{millis, parse_key, parse_node_id};
 use super::reply::{Answer, Failure, table};
 use super::stored::{addresses, contact_json};
 
@@ -157,7 +157,7 @@ pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
             // Nodes of an earlier version do not know the request.
             Some(_) => (None, "unknown"),
         };
-        let ahead = i128::from(pong.unix.as_secs()) - i128::from(now().as_secs());
+        let ahead = i128::from(pong.unix.as_secs()) - i128::from(UnixTime::system().as_secs());
         let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
         let round_trip = millis(pong.took);
         let fields = json!({

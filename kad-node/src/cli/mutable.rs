@@ -13,7 +13,7 @@ use serde_json::json;
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
 use super::parse::{parse_public_key, parse_short};
-use super::reply::{Answer, Failure, with_expiry};
+use super::reply::{self, Answer, Failure, with_expiry};
 use super::stored::{stored_json, stored_text};
 use super::streams::{Sink, Source};
 use super::transfer::written;
@@ -104,8 +104,11 @@ pub(crate) async fn delete(args: DeleteArgs) -> Result<Answer, Failure> {
     options.put = PutOptions::default().quorum(usize::from(quorum)).settle(true);
     options.expected = own.expected;
     with_node(&own.client, async |node| {
-        let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options);
-        Ok(answer(&owner, &own.salt, &stored.await?))
+        let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options).await?;
+        if stored.seq == 1 {
+            reply::aside("there was no such record; check --salt and --sign-with");
+        }
+        Ok(answer(&owner, &own.salt, &stored))
     })
     .await
 }

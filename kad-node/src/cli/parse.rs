@@ -1,7 +1,7 @@
 //! Reads arguments, and formats dates and durations.
 
 use std::net::SocketAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use kad_core::{Key, NodeId, PublicKey, UnixTime};
 use kad_node::Protocol;
@@ -68,12 +68,6 @@ pub(crate) fn parse_public_key(text: &str) -> Result<PublicKey, String> {
         .map_err(|e| format!("{e}, as 'kad-node key show' prints for a public key"))
 }
 
-/// The wall clock of this machine.
-pub(crate) fn now() -> UnixTime {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixTime::from_secs(since.as_secs())
-}
-
 /// A date in UTC as in RFC 3339, or seconds after the year 9999, which humantime cannot format.
 pub(crate) fn date(time: UnixTime) -> String {
     /// The last second of the year 9999.
@@ -89,7 +83,7 @@ pub(crate) fn date(time: UnixTime) -> String {
 
 /// A date in UTC, and the time until then.
 pub(crate) fn until(time: UnixTime) -> String {
-    let left = Duration::from_secs(time.secs_since(now()));
+    let left = Duration::from_secs(time.secs_since(UnixTime::system()));
     let date = date(time).replace('T', " ").replace('Z', " UTC");
     format!("{date} (in {})", humantime::format_duration(left))
 }

@@ -5,14 +5,14 @@ pub(crate) mod list;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use kad_core::Key;
+use kad_core::{Key, UnixTime};
 use kad_node::files::pinned::{MAX_PINNED, PinError};
 
 use super::arguments::NetworkArgs;
 use super::control::{self, NodeArgs, Request};
 use super::lists::KeysArgs;
-use super::parse::{now, parse_key};
-use super::reply::{Answer, Failure};
+use super::parse::parse_key;
+use super::reply::{self, Answer, Failure};
 use super::run;
 
 #[derive(Debug, Subcommand)]
@@ -48,7 +48,15 @@ pub(crate) async fn add(args: AddArgs) -> Result<Answer, Failure> {
     let (data, file) = (args.run.data.clone(), args.run.join.network.config()?);
     if let Ok(data) = (NodeArgs { data }).directory(file.data.as_ref()) {
         let request = Request::Pin(keys.iter().map(ToString::to_string).collect());
+        if data.is_file() {
+            return Err(control::not_a_directory(&data));
+        }
         if let Some(answer) = control::ask(&data, &request).await {
+            if args.run.has_node_options() {
+                reply::aside(
+                    "the running node keeps its options; to change them, stop it and start it with 'kad-node run'",
+                );
+            }
             return answer;
         }
     }
@@ -78,5 +86,5 @@ pub(crate) async fn remove(args: RemoveArgs) -> Result<Answer, Failure> {
         return answer;
     }
     let mut holdings = list::open(&data, &args.network, &file)?;
-    list::unpinned(key, holdings.unpin(key, now())?)
+    list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use futures::stream::{self, StreamExt as _};
-use kad_core::Key;
+use kad_core::{Key, UnixTime};
 use kad_node::Node;
 use kad_node::files::holdings::Forgotten;
 use kad_node::files::pinned::{PinError, PinnedFile, PinnedFiles};
@@ -15,7 +15,6 @@ use serde_json::json;
 use tokio::sync::Notify;
 
 use self::schedule::{Outcome, Schedule};
-use super::parse::now;
 use super::reply::{self, Failure};
 
 /// Files that are checked at a time. With their chunks, they use an eighth of the queries of an application.
@@ -41,7 +40,7 @@ impl Pins {
 
     /// Pins files, and returns how many of them are new.
     pub(crate) fn add(&self, keys: Vec<Key>) -> Result<usize, PinError> {
-        let added = self.files().add(keys, now())?;
+        let added = self.files().add(keys, UnixTime::system())?;
         self.added.notify_one();
         Ok(added)
     }

@@ -9,14 +9,14 @@ use std::str::FromStr;
 
 use clap::Args;
 use indicatif::DecimalBytes;
-use kad_core::ReplicaClass;
+use kad_core::{ReplicaClass, UnixTime};
 use kad_node::files::{Code, CodeError, DEFAULT_CODE, FileOptions};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, StoreArgs};
 use super::client::with_node;
 use super::lists::ItemReporter;
-use super::parse::{now, until};
+use super::parse::until;
 use super::progress::Progress;
 use super::reply::{self, Answer, Failure, with_expiry};
 use super::stored::{contact_json, replicas};
@@ -111,7 +111,7 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
     let files = many::files(args.files, args.list.as_deref()).await?;
     with_node(&args.client, async |node| {
         let mut reporter = ItemReporter::new("storing", files.len());
-        let expires = until(now() + options.put.ttl);
+        let expires = until(UnixTime::system() + options.put.ttl);
         many::put(node, files, options, &mut reporter).await?;
         let answer = reporter.end(json!({}), "files", "stored")?;
         // Standard output is a list for other commands.

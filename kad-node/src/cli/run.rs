@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kad_core::{Key, NetworkId};
+use kad_core::{Key, NetworkId, UnixTime};
 use kad_node::files::pinned::{PinError, PinnedFiles};
 use kad_node::{DenyList, JoinError, Mdns, Node, RoleChoice};
 use serde_json::{Map, json};
@@ -23,7 +23,7 @@ use super::config::{Role, Table};
 use super::control::named;
 use super::forward::serve::ForwardArgs;
 use super::log::{Log, LogFormat};
-use super::parse::{now, parse_duration, parse_listen};
+use super::parse::{parse_duration, parse_listen};
 use super::pinner::{Pinner, Pins};
 use super::reply::{self, Answer, Failure};
 use super::signals::{Stop, listen_to};
@@ -90,6 +90,22 @@ pub(crate) struct Args {
     /// Use mDNS on loopback too [default: only if other machines can reach this node]
     #[arg(long, conflicts_with = "no_mdns")]
     mdns: bool,
+}
+
+impl Args {
+    /// Whether an option says how the node itself runs.
+    pub(crate) fn has_node_options(&self) -> bool {
+        let has_switch =
+            self.no_store || self.no_peer_record || self.no_relay || self.no_port_mapping || self.mdns;
+        let has_file = self.key.is_some() || self.deny.is_some();
+        let has_address = !self.listen.is_empty() || self.metrics.is_some();
+        has_switch
+            || has_file
+            || has_address
+            || self.role.is_some()
+            || self.table.is_some()
+            || self.report.is_some()
+    }
 }
 
 /// The signal to a process that writes beyond its limit on file sizes. It is 25 on all systems but MIPS.
@@ -272,7 +288,7 @@ impl From<PinError> for Failure {
 fn open_pins(node: &Node, data: &Path, pin: Vec<Key>) -> Result<Option<Arc<Pins>>, Failure> {
     let is_needed = !pin.is_empty();
     let opened = PinnedFiles::open(data, node.network()).and_then(|mut files| {
-        files.add(pin, now())?;
+        files.add(pin, UnixTime::system())?;
         Ok(files)
     });
     match opened {

@@ -113,6 +113,9 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
             noise
         }
     };
+    if cfg!(debug_assertions) {
+        say("this build is not optimised; 'cargo run --release -- testnet' shows the real speed");
+    }
     let began = Instant::now();
     let mut nodes = start(args.nodes as usize, data).await?;
     let join_ms = millis(began.elapsed());

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use kad_core::NodeId;
 use kad_core::record::mutable_key;
-use kad_node::{Change, WatchOptions};
+use kad_node::{Change, Node, WatchOptions};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
@@ -39,37 +40,46 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
+    with_node(&args.client, async |node| {
+        let digits = NodeId::from_bytes(*args.record.public_key.as_bytes());
+        tokio::select! {
+            answer = print_changes(node, &args) => answer,
+            Ok(Some(_)) = node.find_node(digits) => Err(Failure::usage(
+                "this is the id of a node; give its public key, which 'kad-node key show' prints beside it",
+            )),
+        }
+    })
+    .await
+}
+
+async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure> {
     let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
     let options = WatchOptions::default();
     let options = options
         .after(args.after)
         .every(options.soonest.min(args.every), args.every);
-    let client = &args.client;
-    with_node(client, async |node| {
-        let mut watch = node.watch(key, options);
-        let (mut changes, mut is_failing) = (0, false);
-        while args.count.is_none_or(|count| changes < count) {
-            match watch.next().await {
-                Some(Ok(change)) => {
-                    is_failing = false;
-                    changes += 1;
-                    reply::try_line(match reply::is_json() {
-                        true => fields(&change).to_string(),
-                        false => text(&change),
-                    })?;
-                }
-                // Only the first of several errors in a row is printed.
-                Some(Err(error)) => {
-                    if !std::mem::replace(&mut is_failing, true) {
-                        reply::aside(&format!("{error}; trying again"));
-                    }
-                }
-                None => break,
+    let mut watch = node.watch(key, options);
+    let (mut changes, mut is_failing) = (0, false);
+    while args.count.is_none_or(|count| changes < count) {
+        match watch.next().await {
+            Some(Ok(change)) => {
+                is_failing = false;
+                changes += 1;
+                reply::try_line(match reply::is_json() {
+                    true => fields(&change).to_string(),
+                    false => text(&change),
+                })?;
             }
+            // Only the first of several errors in a row is printed.
+            Some(Err(error)) => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    reply::aside(&format!("{error}; trying again"));
+                }
+            }
+            None => break,
         }
-        Ok(Answer::new(json!({ "changes": changes }), String::new()))
-    })
-    .await
+    }
+    Ok(Answer::new(json!({ "changes": changes }), String::new()))
 }
 
 fn fields(change: &Change) -> Value {

@@ -15,7 +15,7 @@ use crate::cli::arguments::{JoinArgs, NetworkArgs};
 use crate::cli::client::join_and;
 use crate::cli::config::ConfigFile;
 use crate::cli::control::{self, NodeArgs, Request};
-use crate::cli::parse::{date, now, until};
+use crate::cli::parse::{date, until};
 use crate::cli::progress::Progress;
 use crate::cli::reply::{self, Answer, Failure};
 
@@ -61,7 +61,7 @@ pub(crate) async fn list(args: ListArgs) -> Result<Answer, Failure> {
     // A running node has locked its store.
     let mut pinned = match control::ask(&data, &Request::Pinned).await {
         Some(answer) => control::read(answer?)?,
-        None => Pinned::new(&open(&data, &join.network, &file)?.list(now())?, k),
+        None => Pinned::new(&open(&data, &join.network, &file)?.list(UnixTime::system())?, k),
     };
     if !join.bootstrap(&file)?.is_empty() {
         let counted = join_and(&join, async |node| {
