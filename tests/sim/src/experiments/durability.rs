@@ -140,7 +140,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
     for hour in 1..=hours {
         let until = world.now().monotonic + HOUR;
         while let Some(happening) = world.next(until) {
-            debug_assert!(!matches!(happening, Happening::Woke { .. }));
+            assert!(!matches!(happening, Happening::Woke { .. }));
         }
         fate.look(&world, &slots, hour, if hour == hours { 1 } else { LOOKED_AT });
         setup.progress.done(hour);

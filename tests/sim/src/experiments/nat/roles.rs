@@ -43,7 +43,7 @@ pub(super) fn tell(report: &mut Report, world: &World) {
             let expected = front.kind.class();
             let class = world.class_of(node);
             classed.push(if class == expected { 100.0 } else { 0.0 });
-            debug_assert!(
+            assert!(
                 class == expected || class == NatClass::Unknown,
                 "{front:?}: {class:?}"
             );
