@@ -17,7 +17,7 @@
 //! ```
 //! use std::sync::Arc;
 //!
-//! use kad_core::{Command, Config, Duration, Kind, outcome, Read, Record};
+//! use kad_core::{Command, Config, Duration, Kind, Read, Record, outcome};
 //! use kad_sim::{Growth, Links, Site, World, check};
 //!
 //! /// How many of 20 values are still found after each of 200 nodes has died with this probability?
@@ -31,7 +31,7 @@
 //!         let expiry = now + Duration::from_secs(3600);
 //!         let record = Record::immutable(&[value], expiry, world.rules(), now).expect("it is short");
 //!         keys.push(record.key());
-//!         world.ask(node, Command::Store { record, expected: None, pin: false, enough: usize::MAX });
+//!         let _ = world.ask::<outcome::Stored<_>>(node, Command::put(record));
 //!     }
 //!     for node in 0..world.len() {
 //!         if world.dice().chance(death) {
