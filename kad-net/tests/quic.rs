@@ -5,6 +5,8 @@
 mod applications;
 #[path = "quic/bytes.rs"]
 mod bytes;
+#[path = "quic/conformance.rs"]
+mod conformance;
 #[path = "quic/delivery.rs"]
 mod delivery;
 #[path = "quic/identity.rs"]
