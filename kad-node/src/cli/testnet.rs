@@ -5,7 +5,7 @@ mod load;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::{Args as ClapArgs, ValueEnum};
 use futures::future::join_all;
@@ -27,6 +27,9 @@ const MAX_NODES: u64 = 1_000;
 
 /// Nodes that join at a time, all through the first.
 const MAX_JOINING: usize = 8;
+
+/// Interval at which a joining node is asked whether its lookups have ended.
+const JOIN_CHECK: Duration = Duration::from_millis(10);
 
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
@@ -235,6 +238,11 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
         async move {
             let node = builder.spawn().await?;
             node.joined().await?;
+            // Its far buckets are still filling. Without this wait the handshakes of ever more nodes pile up, until
+            // PINGs time out and lookups skip living peers: with 100 nodes on two cores, in 3 of 8 runs.
+            while node.stats().await?.core.queries > 0 {
+                tokio::time::sleep(JOIN_CHECK).await;
+            }
             Ok::<_, Failure>(node)
         }
     });
