@@ -110,7 +110,7 @@ pub enum Want {
 pub struct StoreEntry {
     /// The verified record, or the reason why it is invalid.
     pub record: Result<Record, crate::RecordError>,
-    /// Store only if this is the current version; 0 for none. Each holder checks it alone, so it is no consensus.
+    /// Store only if no later version is held; 0 for none. Each holder checks it alone, so it is no consensus.
     pub expected: Option<u64>,
 }
 

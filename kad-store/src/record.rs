@@ -7,7 +7,7 @@ use kad_core::{Duration, Kind, NodeId, RawRecord, Record, ReplicaClass, Slot, So
 pub struct Put<'a> {
     /// The verified record.
     pub record: &'a Record,
-    /// Store the record only if the store has this version now; 0 stands for none.
+    /// Store the record only if the store has no later version than this; 0 stands for none.
     pub expected: Option<u64>,
     /// When an own record has to be republished, or another one compared with the copies of its nearest nodes.
     pub due: UnixTime,

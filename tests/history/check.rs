@@ -447,6 +447,14 @@ mod tests {
     }
 
     #[test]
+    fn only_a_concurrent_read_explains_a_conflict_of_a_sole_writer() {
+        let mut history = one_after_another(vec![(1, read(0, "")), (0, swapped(1, "a", Told::Conflict))]);
+        assert_eq!(check(&history, Promise::Unchanged, u64::MAX).len(), 1);
+        history[0].ended = history[1].ended;
+        assert_eq!(check(&history, Promise::Unchanged, u64::MAX), []);
+    }
+
+    #[test]
     fn where_nodes_come_and_go_less_is_promised() {
         let history = one_after_another(vec![
             (0, swapped(1, "a", Told::Acknowledged)),

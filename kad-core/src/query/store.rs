@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
     record: Record,
-    /// Store only if this is the version held, 0 for none.
+    /// Store only if no later version than this is held, 0 for none.
     expected: Option<u64>,
     role: StoreReason,
     local: Local,

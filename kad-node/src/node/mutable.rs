@@ -19,9 +19,10 @@ pub struct MutableOptions {
     /// Options as for any record. A version expires no earlier than the one that it replaces, or holders that missed it
     /// would bring the old version back. [`Node::delete_mutable`] ends both at once.
     pub put: PutOptions,
-    /// The version number to write. Default: one more than `expected`, or than the newest version that a quorum has.
+    /// The version number to write. Default: one more than the newest version that a quorum or this node has.
     pub seq: Option<u64>,
-    /// Write only if this is the newest version, 0 for none. Detects a concurrent writer, but elects no winner.
+    /// Write only if this is the newest version, 0 if there is none or it has expired. Detects a concurrent writer, but
+    /// elects no winner.
     pub expected: Option<u64>,
 }
 
@@ -81,11 +82,16 @@ impl<A: kad_net::WireAddress> Node<A> {
         let mut before = self.known(key, self.inner.quorum).await?;
         if options.expected > Some(seq_of(&before)) {
             // The expected version may have reached only a few holders.
-            before = self.known(key, usize::MAX).await?;
+            before = self.newest_of(key, usize::MAX).await?.record;
         }
         let current = seq_of(&before);
-        if options.expected.is_some_and(|expected| expected != current) {
-            return Err(NodeError::Conflict { current });
+        // Only this node remembers a version that has expired. Another writer may have begun again at version 1.
+        let has_expired = before
+            .as_ref()
+            .is_some_and(|record| record.expiry() <= unix_now());
+        let live = if has_expired { 0 } else { current };
+        if options.expected.is_some_and(|expected| expected != live) {
+            return Err(NodeError::Conflict { current: live });
         }
         let (rules, now) = (&self.inner.rules, unix_now());
         // The previous version may be dated ahead of this clock, and the new one must not expire earlier.
@@ -98,8 +104,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             (Some(_), Some(before)) => before.expiry().max(now + options.put.ttl),
             (Some(_), None) => now + options.put.ttl,
         };
-        let next = options.expected.unwrap_or(current).saturating_add(1);
-        let seq = options.seq.unwrap_or(next);
+        let seq = options.seq.unwrap_or_else(|| current.saturating_add(1));
         let version = MutableVersion {
             salt,
             seq,

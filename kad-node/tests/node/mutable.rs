@@ -146,6 +146,31 @@ async fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_that_expects_an_expired_version_is_a_conflict() {
+    let nodes = nodes(9, 0).await;
+    let owner = Keypair::from_secret(&[90; 32]);
+    let mut options = living(Duration::from_secs(3));
+    options.seq = Some(5);
+    nodes[1]
+        .put_mutable(&owner, b"a", "brief", options)
+        .await
+        .unwrap();
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let late = nodes[1].put_mutable(&owner, b"a", "late", expecting(5)).await;
+    assert!(
+        matches!(late, Err(NodeError::Conflict { current: 0 })),
+        "{late:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_node_without_contacts_does_not_claim_that_a_record_is_missing() {
+    let (nodes, owner) = (nodes(1, 0).await, Keypair::from_secret(&[89; 32]));
+    let alone = nodes[0].put_mutable(&owner, b"a", "a value", expecting(3)).await;
+    assert!(matches!(alone, Err(NodeError::Query(_))), "{alone:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[97; 32]);

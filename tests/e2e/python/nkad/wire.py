@@ -513,7 +513,7 @@ class Values:
 
 @dataclass(frozen=True)
 class Entry:
-    """A record to store, and for compare-and-swap the version that must be held (0: none)."""
+    """A record to store, and for compare-and-swap the latest version that may be held (0: none)."""
 
     record: WireRecord
     expected: int | None = None
