@@ -168,6 +168,7 @@ impl QuicTransport {
             reach,
         } = config;
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+        let is_udp = socket.is_none();
         let opened = match socket {
             Some(socket) => vec![Socket::custom(socket)],
             None => Socket::open_all(&listen)?,
@@ -180,7 +181,7 @@ impl QuicTransport {
         let hooks = Arc::new(Hooks::new(sockets.clone(), clock));
         let (dht, requests) = mpsc::channel(limits.inbound_requests.max(1));
         let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
-        let state = Arc::new(TransportState::new(
+        let mut state = TransportState::new(
             id,
             limits,
             setup,
@@ -188,7 +189,9 @@ impl QuicTransport {
             clock,
             hooks.clone(),
             Queues { dht, nat },
-        ));
+        );
+        state.is_udp = is_udp;
+        let state = Arc::new(state);
         let Some(alive) = state.tasks.token() else {
             return Err(BindError::NoAddress);
         };

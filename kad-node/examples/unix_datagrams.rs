@@ -4,7 +4,7 @@
 #![allow(clippy::print_stdout)] // An example has output.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::task::{Context, Poll, ready};
 
@@ -23,8 +23,8 @@ struct UnixSocket {
 }
 
 impl UnixSocket {
-    fn bind(directory: &Path, number: u8) -> io::Result<Self> {
-        let address = SocketAddr::from((Ipv4Addr::new(10, 0, 0, number), 1));
+    fn bind(directory: &Path, number: u16) -> io::Result<Self> {
+        let address = SocketAddr::from((Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, number), 1));
         let sender = std::os::unix::net::UnixDatagram::bind(directory.join(address.to_string()))?;
         sender.set_nonblocking(true)?;
         Ok(Self {

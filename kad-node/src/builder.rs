@@ -411,7 +411,7 @@ impl Builder {
         let setting = Setting {
             id: keypair.node_id(),
             network,
-            asked: listen,
+            asked: if self.socket.is_some() { Vec::new() } else { listen },
             bound: transport.local().address.sockets().to_vec(),
             scope,
             peers: self.peers.clone(),

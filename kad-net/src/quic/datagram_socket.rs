@@ -16,7 +16,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 /// duplicate and reorder datagrams. It must carry those of up to 1,500 bytes in one piece.
 ///
 /// Socket addresses are only names here. Map the addresses of the medium to private ones, such as those of
-/// `10.0.0.0/8`, in the same way on all nodes: nodes pass them on to each other.
+/// `10.0.0.0/8` or `fd00::/8`, in the same way on all nodes: nodes pass them on to each other.
 pub trait DatagramSocket: fmt::Debug + Send + Sync + 'static {
     /// The address at which other nodes reach this socket. It never changes.
     fn local_addr(&self) -> SocketAddr;

@@ -161,7 +161,7 @@ pub(crate) async fn connect(
         let first = expected.map_or(Family::V6, |peer| dual_stack::first_for(state.local, peer));
         let mut order = address.racing_order(first);
         // An address family without a route counts as one without a socket.
-        order.retain(|socket| !dual_stack::is_unroutable(socket.ip()));
+        order.retain(|socket| !state.is_unroutable(socket.ip()));
         let attempt = |socket: SocketAddr| async move {
             let endpoint = state.endpoint_for(socket.ip());
             let shaken = handshake(state, endpoint, config, socket, expected).await;

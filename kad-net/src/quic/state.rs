@@ -48,6 +48,8 @@ pub(crate) struct Queues {
 pub(crate) struct TransportState {
     pub(crate) local: NodeId,
     pub(crate) limits: QuicLimits,
+    /// Whether the sockets are UDP sockets, so that the routes of the operating system apply.
+    pub(crate) is_udp: bool,
     pub(crate) setup: Setup,
     pub(crate) pool: Pool,
     pub(crate) sockets: Arc<SocketCounters>,
@@ -106,6 +108,7 @@ impl TransportState {
             unproven: FairSemaphore::new(limits.pending_handshakes),
             dials: Dials::new(limits.dials),
             limits,
+            is_udp: true,
             setup,
             sockets,
             clock,
@@ -119,6 +122,11 @@ impl TransportState {
             admitted: AtomicUsize::new(0),
             handshakes: AtomicUsize::new(0),
         }
+    }
+
+    /// Whether dials to this address are pointless, because it has no route.
+    pub(crate) fn is_unroutable(&self, to: IpAddr) -> bool {
+        self.is_udp && super::dual_stack::is_unroutable(to)
     }
 
     /// Queues a request. If the queue is full or the transport is closed, the request is dropped, and so refused as

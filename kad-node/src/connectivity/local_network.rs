@@ -68,7 +68,7 @@ pub(crate) enum News {
 pub(crate) struct Setting {
     pub(crate) id: NodeId,
     pub(crate) network: NetworkId,
-    /// The configured listening addresses.
+    /// The configured listening addresses; none for a socket of the application, which uses no interface.
     pub(crate) asked: Vec<SocketAddr>,
     /// The actual listening addresses.
     pub(crate) bound: Vec<SocketAddr>,

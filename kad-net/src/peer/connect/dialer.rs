@@ -17,7 +17,6 @@ use crate::peer::PeerNetwork;
 use crate::peer::session::connection::error::ConnectError;
 use crate::peer::session::{PeerSession, SessionGuard};
 use crate::quic::address::QuicAddress;
-use crate::quic::dual_stack::is_unroutable;
 use crate::quic::tasks::TaskToken;
 use crate::wire::peer_record::PeerRecord;
 
@@ -213,7 +212,7 @@ async fn try_all(
         let inner = search.inner.lock();
         (inner.peer_record.clone(), inner.hints.clone(), inner.asked)
     };
-    let relays = relays::usable_relays(&peer_record, |ip| !is_unroutable(ip));
+    let relays = relays::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
     let relays_are_elsewhere = relays.is_empty() && !peer_record.relays.is_empty();
     let mut usable_relays: FuturesUnordered<BoxFuture<'_, Result<Found, DialError>>> =
         FuturesUnordered::new();

@@ -16,7 +16,6 @@ use crate::peer::session::path::{Path, PathKind};
 use crate::quic::address::is_virtual;
 use crate::quic::address::{QuicAddress, canonical};
 use crate::quic::dial::{handshake, race, within_limits};
-use crate::quic::dual_stack::is_unroutable;
 use crate::quic::error::{QuicError, code};
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
@@ -149,7 +148,7 @@ fn targets(
     for target in of_peer_record(peer_record, hints, scope, &own) {
         let ip = target.address.ip();
         let known = targets.iter().any(|known| known.address == target.address);
-        if !(known || is_virtual(ip) || is_unroutable(ip)) {
+        if !(known || is_virtual(ip) || network.transport.is_unroutable(ip)) {
             targets.push(target);
         }
     }

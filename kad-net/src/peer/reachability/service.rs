@@ -410,7 +410,9 @@ impl Driver {
         let links = transport.pool.links().into_iter();
         let open = links.filter(|link| is_open(link)).map(report).collect();
         let routes = [Family::V4, Family::V6].into_iter();
-        let routes = routes.filter(|family| has_default_route(*family)).collect();
+        let routes = routes
+            .filter(|family| !transport.is_udp || has_default_route(*family))
+            .collect();
         self.feed(Event::Connections { open, routes });
     }
 
