@@ -24,10 +24,11 @@ pub enum Existing {
 /// If the file system fails or is full. The target then has its old content, or all of the new one.
 pub fn commit(temporary: &Path, target: &Path, existing: Existing) -> io::Result<()> {
     let file = File::open(temporary)?;
+    // Before the permissions change: an interrupted download has to stay writable.
+    file.sync_all()?;
     if let (Existing::ReplaceContent, Ok(replaced)) = (existing, fs::metadata(target)) {
         file.set_permissions(replaced.permissions())?;
     }
-    file.sync_all()?;
     match existing {
         Existing::Replace | Existing::ReplaceContent => fs::rename(temporary, target)?,
         Existing::Keep => match fs::hard_link(temporary, target) {
