@@ -100,6 +100,7 @@ impl Args {
         let has_file = self.key.is_some() || self.deny.is_some();
         let has_address = !self.listen.is_empty() || self.metrics.is_some();
         has_switch
+            || self.forward.is_given()
             || has_file
             || has_address
             || self.role.is_some()

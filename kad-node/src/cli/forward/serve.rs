@@ -44,6 +44,10 @@ pub(crate) struct ForwardArgs {
 }
 
 impl ForwardArgs {
+    pub(crate) fn is_given(&self) -> bool {
+        !self.allow_forward.is_empty() || !self.from.is_empty()
+    }
+
     /// Takes missing settings from the config file.
     pub(crate) fn or(mut self, file: &ConfigFile) -> Self {
         if self.allow_forward.is_empty() {
