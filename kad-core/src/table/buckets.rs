@@ -116,7 +116,7 @@ impl<T> Buckets<T> {
     }
 
     fn insert_at(&mut self, index: u32, place: usize, item: T) {
-        debug_assert!(index < ID_BITS);
+        assert!(index < ID_BITS, "callers pass the bucket of another id");
         let rank = self.rank(index);
         if !self.exists(index) {
             let end = self.range(index).end as u16;
