@@ -186,6 +186,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     }
 
     /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
+    #[cfg(any(feature = "mainline", feature = "mdns"))]
     pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
         self.ask::<outcome::Pong<A>>(Command::Ping { contact })
             .await
