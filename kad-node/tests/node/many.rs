@@ -1,13 +1,22 @@
 //! Many keys in one call, in a network of real nodes on the loopback interface.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use kad_core::{Key, Keypair};
+use kad_core::{Config, Key, Keypair};
 use kad_net::WireAddress as _;
 use kad_node::{Node, NodeError, PutOptions};
 
 async fn network(size: usize) -> Vec<Node> {
-    let at = || Node::builder().listen("127.0.0.1:0".parse().unwrap());
+    // The tests need an acknowledgement of every node, so a node on a busy machine must not be replaced as late.
+    let mut config = Config::default();
+    config.tuning.timeouts.hedge_floor = Duration::from_secs(2);
+    config.tuning.timeouts.floor = Duration::from_secs(2);
+    let at = || {
+        Node::builder()
+            .config(config.clone())
+            .listen("127.0.0.1:0".parse().unwrap())
+    };
     let first = at().spawn().await.unwrap();
     let door = first.local().address.sockets()[0];
     let mut nodes = vec![first];
@@ -39,7 +48,7 @@ async fn many_values_are_stored_and_read_and_one_that_is_too_large_stops_none() 
         })
         .await
         .unwrap();
-    assert_eq!((report.keys, report.failed), (700, 1));
+    assert_eq!((report.keys, report.failed), (700, 1), "{:?}", refused.last());
     assert!(
         matches!(refused[..], [(300, NodeError::Record(_))]),
         "{refused:?}"
