@@ -104,14 +104,8 @@ pub struct HandedOff {
 /// The result of storing one of many records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement<A> {
-    /// The nodes that acknowledged the record.
-    pub holders: Vec<Contact<A>>,
-    /// Whether this node is one of the nearest, and stores a replica itself.
-    pub local: bool,
-    /// The verdict of this node's store on the pinned copy; `None` if there is none, or the store has not answered yet.
-    pub pinned: Option<Verdict>,
-    /// The nodes that refused the record, and the reasons.
-    pub refused: Vec<(Contact<A>, Verdict)>,
+    /// The verdicts.
+    pub stored: Stored<A>,
     /// Whether the record was not sent, and needs a [`Command::Store`](crate::Command::Store) of its own: its nearest
     /// nodes look like a Sybil cluster, or the query ran out of time.
     pub alone: bool,

@@ -458,16 +458,20 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let placement = |held: &PlacedRecord<A>| {
             let (holders, refused) = held.replicas.replies();
             Placement {
-                holders,
-                refused,
-                local: held.is_ours && held.is_stored(),
-                pinned: held.stored.filter(|_| pin),
+                stored: outcome::Stored {
+                    holders,
+                    refused,
+                    local: held.is_ours && held.is_stored(),
+                    pinned: held.stored.filter(|_| pin),
+                },
                 alone: matches!(held.progress, Progress::Open | Progress::Alone),
             }
         };
         let placements: Vec<_> = self.placement.records().iter().map(placement).collect();
         let is_known = |placement: &Placement<A>| {
-            placement.local || !placement.holders.is_empty() || !placement.refused.is_empty()
+            placement.stored.local
+                || !placement.stored.holders.is_empty()
+                || !placement.stored.refused.is_empty()
         };
         let is_alone = |held: &PlacedRecord<A>| held.progress == Progress::Alone;
         let has_result = placements.is_empty()

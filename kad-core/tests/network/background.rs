@@ -195,8 +195,12 @@ fn a_node_that_is_slower_than_a_tenth_of_the_others_does_not_hold_up_a_bulk_writ
         panic!("nothing was stored");
     };
     for placement in placements.iter().filter(|placement| !placement.alone) {
-        let others = placement.holders.iter().filter(|holder| holder.address != slow);
-        assert!(others.count() + usize::from(placement.local) >= 19);
+        let others = placement
+            .stored
+            .holders
+            .iter()
+            .filter(|holder| holder.address != slow);
+        assert!(others.count() + usize::from(placement.stored.local) >= 19);
     }
     eprintln!("{effort:?}");
     assert!(effort.took < Duration::from_secs(15), "{effort:?}");
@@ -213,7 +217,7 @@ fn a_bulk_write_over_a_stalled_line_reaches_all_of_the_nearest() {
             panic!("nothing was stored");
         };
         for placement in placements.iter().filter(|placement| !placement.alone) {
-            let holders = placement.holders.len() + usize::from(placement.local);
+            let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
             assert!(holders >= 20, "{holders} holders, seed {seed}, {effort:?}");
         }
     }

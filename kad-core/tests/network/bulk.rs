@@ -90,15 +90,16 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     assert!(alone <= 12, "{alone} want lookups of their own");
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
-        let told = placement.holders.len() + usize::from(placement.local);
-        assert_eq!((told, placement.refused.len()), (20, 0));
+        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
+        assert_eq!((told, placement.stored.refused.len()), (20, 0));
         assert!(
             placement
+                .stored
                 .holders
                 .iter()
                 .all(|holder| holds(&world, holder.address, record))
         );
-        assert_eq!(placement.local, holds(&world, 7, record));
+        assert_eq!(placement.stored.local, holds(&world, 7, record));
     }
 }
 
@@ -112,10 +113,11 @@ fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
     let records = values(&world, 200);
     let (placements, _) = put_many(&mut world, 7, &records, false);
     for (record, placement) in records.iter().zip(&placements) {
-        let told = placement.holders.len() + usize::from(placement.local);
+        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert!(told >= 19, "{told} copies");
         assert!(
             placement
+                .stored
                 .holders
                 .iter()
                 .all(|holder| holds(&world, holder.address, record))
@@ -146,7 +148,7 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     assert!(effort.took < Duration::from_secs(2), "{effort:?}");
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
-        let told = placement.holders.len() + usize::from(placement.local);
+        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
         assert_eq!(told, 20, "copies of {record:?}");
     }
 }
@@ -161,9 +163,13 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
     assert!(
         placements
             .iter()
-            .all(|placement| placement.pinned == Some(Verdict::Failed))
+            .all(|placement| placement.stored.pinned == Some(Verdict::Failed))
     );
-    assert!(placements.iter().any(|placement| !placement.holders.is_empty()));
+    assert!(
+        placements
+            .iter()
+            .any(|placement| !placement.stored.holders.is_empty())
+    );
     for pin in [true, false] {
         let command = Command::Store {
             record: records[0].clone(),
@@ -179,7 +185,12 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
     }
     world.nodes[7].shelf.broken = false;
     let (placements, _) = put_many(&mut world, 7, &records, true);
-    let is_kept = |placement: &Placement<u32>| placement.pinned.is_some_and(|said| said.is_acknowledgement());
+    let is_kept = |placement: &Placement<u32>| {
+        placement
+            .stored
+            .pinned
+            .is_some_and(|said| said.is_acknowledgement())
+    };
     assert!(placements.iter().all(is_kept));
 }
 
@@ -195,17 +206,26 @@ fn a_node_whose_disk_is_broken_refuses_all_and_costs_no_record_its_other_holders
     let (placements, _) = put_many(&mut world, 7, &records, false);
     let mut refusals = 0;
     for placement in &placements {
-        refusals += placement.refused.len();
+        refusals += placement.stored.refused.len();
         let is_broken = |place: u32| broken.contains(&place);
-        assert!(placement.holders.iter().all(|holder| !is_broken(holder.address)));
         assert!(
             placement
+                .stored
+                .holders
+                .iter()
+                .all(|holder| !is_broken(holder.address))
+        );
+        assert!(
+            placement
+                .stored
                 .refused
                 .iter()
                 .all(|(node, verdict)| { is_broken(node.address) && *verdict == Verdict::Failed })
         );
         assert_eq!(
-            placement.holders.len() + placement.refused.len() + usize::from(placement.local),
+            placement.stored.holders.len()
+                + placement.stored.refused.len()
+                + usize::from(placement.stored.local),
             20
         );
     }
@@ -230,7 +250,11 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 150);
     let (placements, _) = put_many(&mut world, 7, &records, true);
-    assert!(placements.iter().all(|placement| placement.holders.len() >= 19));
+    assert!(
+        placements
+            .iter()
+            .all(|placement| placement.stored.holders.len() >= 19)
+    );
     let pinned = |world: &Simulation| {
         let shelf = &world.nodes[7].shelf;
         records
@@ -246,7 +270,11 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
         world.nodes[node as usize].shelf.broken = true;
     }
     let (refused, _) = put_many(&mut world, 7, &records, true);
-    assert!(refused.iter().all(|placement| placement.holders.is_empty()));
+    assert!(
+        refused
+            .iter()
+            .all(|placement| placement.stored.holders.is_empty())
+    );
     assert_eq!(soon(&world), 150);
     for node in 0..40 {
         world.nodes[node as usize].shelf.broken = false;
@@ -340,7 +368,7 @@ fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once(
     let mut world = Simulation::joined(606, 1, &Config::default());
     let records = values(&world, 70);
     let (placements, efforts) = put_many(&mut world, 0, &records, false);
-    assert!(placements.iter().all(|placement| placement.local));
+    assert!(placements.iter().all(|placement| placement.stored.local));
     assert_eq!(efforts[0].requests, 0);
     let command = Command::StoreMany {
         records: Vec::new(),

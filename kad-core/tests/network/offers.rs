@@ -58,7 +58,7 @@ fn many_large_values_are_sent_about_once_each() {
         eprintln!("seed {seed}: {sent:.2} times their size in {:?}", effort.took);
         assert!(sent <= 1.5, "sent {sent} times their size, seed {seed}");
         for (record, placement) in records.iter().zip(placements) {
-            let holders = placement.holders.len() + usize::from(placement.local);
+            let holders = placement.stored.holders.len() + usize::from(placement.stored.local);
             assert!(placement.alone || holders >= 20, "{holders} holders, seed {seed}");
             assert!(placement.alone || replicas(&world, record) >= 19, "seed {seed}");
         }

@@ -343,13 +343,12 @@ fn stored<A: WireAddress>(
     (query, effort): (QueryId, QueryStats),
     options: PutOptions,
 ) -> Result<Stored<A>, NodeError> {
-    let Placement {
+    let outcome::Stored {
         holders,
         local,
         pinned,
         refused,
-        ..
-    } = placement;
+    } = placement.stored;
     let stored = Stored {
         key: record.key(),
         holders,

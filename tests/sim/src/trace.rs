@@ -147,7 +147,10 @@ impl Trace {
                 result: Ok(outcome::StoredMany { placements }),
                 ..
             }) => {
-                let copies: usize = placements.iter().map(|placement| placement.holders.len()).sum();
+                let copies: usize = placements
+                    .iter()
+                    .map(|placement| placement.stored.holders.len())
+                    .sum();
                 self.fold((copies << 16 | placements.len()) as u64);
             }
             Event::Bootstrapped(Finished {

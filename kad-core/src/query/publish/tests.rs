@@ -100,6 +100,6 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
     stored(&mut task, 2);
     stored(&mut task, 1);
     for placement in placements(&task) {
-        assert_eq!(placement.holders, [node(1)]);
+        assert_eq!(placement.stored.holders, [node(1)]);
     }
 }
