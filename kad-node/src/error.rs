@@ -103,7 +103,7 @@ pub enum NodeError {
     )]
     NoRoom,
     /// Holders have a newer version, or another one than expected. Usually another writer was faster.
-    #[error("the record has version {current}, which conflicts with this write")]
+    #[error("the record has version {current}, which conflicts with this write; read it again")]
     Conflict {
         /// The newest version that a holder reported; 0 if there is none.
         current: u64,

@@ -31,6 +31,9 @@ const MAX_JOINING: usize = 8;
 /// Interval at which a joining node is asked whether its lookups have ended.
 const JOIN_CHECK: Duration = Duration::from_millis(10);
 
+/// After this time the next node joins in any case.
+const FILLED_WITHIN: Duration = Duration::from_secs(30);
+
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
 
@@ -240,7 +243,8 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
             node.joined().await?;
             // Its far buckets are still filling. Without this wait the handshakes of ever more nodes pile up, until
             // PINGs time out and lookups skip living peers: with 100 nodes on two cores, in 3 of 8 runs.
-            while node.stats().await?.core.queries > 0 {
+            let began = Instant::now();
+            while node.stats().await?.core.queries > 0 && began.elapsed() < FILLED_WITHIN {
                 tokio::time::sleep(JOIN_CHECK).await;
             }
             Ok::<_, Failure>(node)
