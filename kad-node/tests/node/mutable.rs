@@ -155,7 +155,20 @@ async fn a_write_that_expects_an_expired_version_is_a_conflict() {
         .put_mutable(&owner, b"a", "brief", options)
         .await
         .unwrap();
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    // Expiry follows the wall clock, which tests cannot advance.
+    let expired = async {
+        while nodes[1]
+            .get_mutable(&owner.public(), b"a")
+            .await
+            .unwrap()
+            .is_some()
+        {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), expired)
+        .await
+        .unwrap();
     let late = nodes[1].put_mutable(&owner, b"a", "late", expecting(5)).await;
     assert!(
         matches!(late, Err(NodeError::Conflict { current: 0 })),
