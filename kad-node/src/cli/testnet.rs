@@ -28,11 +28,11 @@ const MAX_NODES: u64 = 1_000;
 /// Nodes that join at a time, all through the first.
 const MAX_JOINING: usize = 8;
 
-/// Interval at which a joining node is asked whether its lookups have ended.
-const JOIN_CHECK: Duration = Duration::from_millis(10);
+/// Interval at which a node is asked whether it is idle.
+const IDLE_CHECK: Duration = Duration::from_millis(10);
 
-/// After this time the next node joins in any case.
-const FILLED_WITHIN: Duration = Duration::from_secs(30);
+/// Longest wait for a node to become idle.
+const IDLE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
@@ -243,10 +243,7 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
             node.joined().await?;
             // Its far buckets are still filling. Without this wait the handshakes of ever more nodes pile up, until
             // PINGs time out and lookups skip living peers: with 100 nodes on two cores, in 3 of 8 runs.
-            let began = Instant::now();
-            while node.stats().await?.core.queries > 0 && began.elapsed() < FILLED_WITHIN {
-                tokio::time::sleep(JOIN_CHECK).await;
-            }
+            wait_until_idle(&node).await?;
             Ok::<_, Failure>(node)
         }
     });
@@ -255,5 +252,21 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
         nodes.push(node);
         bar.count(nodes.len(), count);
     }
+    // A new node enters routing tables only after it has answered their PINGs.
+    for node in &nodes {
+        wait_until_idle(node).await?;
+    }
     Ok(nodes)
+}
+
+/// Waits until a node has no queries and no requests in flight.
+async fn wait_until_idle(node: &Node) -> Result<(), Failure> {
+    let began = Instant::now();
+    loop {
+        let stats = node.stats().await?.core;
+        if stats.queries + stats.in_flight == 0 || began.elapsed() >= IDLE_WITHIN {
+            return Ok(());
+        }
+        tokio::time::sleep(IDLE_CHECK).await;
+    }
 }
