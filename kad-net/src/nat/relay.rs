@@ -373,7 +373,8 @@ impl Relay {
         }
         for session in self.sessions.values_mut() {
             for (end, own) in session.peers.iter().zip(&mut session.legs) {
-                if *end == peer {
+                // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
+                if *end == peer && own.is_ipv4() == leg.is_ipv4() {
                     *own = leg;
                 }
             }

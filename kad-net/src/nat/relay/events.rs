@@ -43,7 +43,8 @@ pub enum Event {
         /// The peer.
         peer: NodeId,
     },
-    /// A peer may have another address than before, which it has proven.
+    /// A peer may have another address than before, which it has proven. Its sessions in the other address family stay
+    /// where they are.
     Moved {
         /// The peer.
         peer: NodeId,

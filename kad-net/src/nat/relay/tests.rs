@@ -141,6 +141,23 @@ fn a_session_end_moves_only_with_the_connection_of_its_peer() {
 }
 
 #[test]
+fn a_session_continues_when_an_end_asks_over_the_other_address_family() {
+    let mut relay = relay(RelayConfig::default());
+    tell(&mut relay, 0, reserve(id(1), leg(1)));
+    let session = open(&mut relay, 0, 2, 1);
+    let over_v6 = |n: u16| SocketAddr::from(([0x2a00, n, 0, 0, 0, 0, 0, 1], 4001));
+    for n in [1, 2] {
+        let (peer, leg) = (id(n.into()), over_v6(n));
+        assert_eq!(tell(&mut relay, 1, Event::Moved { peer, leg }), []);
+    }
+    for (from, to) in [(2, 1), (1, 2)] {
+        let verdict = relay.forward(at(1), session, leg(from), 1);
+        assert_eq!(verdict, Verdict::Forward { to: leg(to) });
+    }
+    assert_eq!(relay.address_of(id(1)), Some(over_v6(1)));
+}
+
+#[test]
 fn a_peer_that_asks_over_a_new_connection_has_moved() {
     let mut relay = relay(RelayConfig::default());
     tell(&mut relay, 0, reserve(id(1), leg(1)));

@@ -63,7 +63,8 @@ impl Driver {
             inbound.frame.len(),
             &mut out,
         );
-        if relay.is_some_and(|relay| relay.knows(from.peer)) {
+        // INCOMING has to take the connection at whose address the relay expects the peer.
+        if relay.is_some_and(|relay| relay.knows(from.peer) && request.depends_on_address()) {
             self.clients.insert(from.peer, link);
         }
         match response {
