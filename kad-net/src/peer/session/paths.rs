@@ -188,7 +188,7 @@ impl LivePath {
             && self.connection.stats().udp_rx.datagrams == self.heard.load(Ordering::Relaxed)
     }
 
-    fn is_dead(&self) -> bool {
+    pub(crate) fn is_dead(&self) -> bool {
         self.connection.close_reason().is_some()
     }
 

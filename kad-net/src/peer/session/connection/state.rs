@@ -216,6 +216,9 @@ impl State {
         };
         tokio::pin!(carried);
         let mut attached = Some(path.attach(&self.session));
+        // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
+        // until the server has confirmed the handshake, or the path has failed.
+        let mut first = self.dialled.then(|| path.attach(&self.session));
         drop(path);
         let (mut asks, mut moves) = (None, false);
         loop {
@@ -234,7 +237,7 @@ impl State {
                     let now: Option<Arc<LivePath>> = best.borrow_and_update().clone();
                     let Some(now) = now else {
                         // A relay closes circuits whose path is lost, so no handshake can begin over it.
-                        attached = None;
+                        (attached, first) = (None, None);
                         continue;
                     };
                     if attached.as_ref().is_some_and(|attached| attached.path.number == now.number) {
@@ -251,8 +254,8 @@ impl State {
                 }
                 () = tokio::time::sleep(CONFIRMED_SOON), if moves => {}
             }
-            // A server ignores packets from a new address until its handshake is complete.
-            moves = migrating.is_some() && !self.is_confirmed();
+            first.take_if(|first| self.is_confirmed() || first.path.is_suspect() || first.path.is_dead());
+            moves = first.is_some();
             if let (Some(migrating), Some(attached), false) = (&mut *migrating, &attached, moves) {
                 migrating.migrate(attached.path.target());
             }

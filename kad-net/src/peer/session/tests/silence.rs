@@ -12,6 +12,11 @@ struct Middle {
 
 impl Middle {
     async fn before(to: SocketAddr) -> Self {
+        Self::losing(to, |_| false).await
+    }
+
+    /// The same, but some of the answers are always lost.
+    async fn losing(to: SocketAddr, is_lost: fn(&[u8]) -> bool) -> Self {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let mute = Arc::new(AtomicBool::new(false));
@@ -20,7 +25,7 @@ impl Middle {
             let (mut buffer, mut client) = (vec![0; 70_000], None);
             while let Ok((size, from)) = socket.recv_from(&mut buffer).await {
                 let next = match from == to {
-                    true => client,
+                    true => client.filter(|_| !is_lost(&buffer[..size])),
                     false => {
                         client = Some(from);
                         Some(to)
@@ -150,4 +155,21 @@ async fn both_directions_continue_at_once_after_an_outage() {
         assert_eq!(rest.len(), 19_900_000);
         soon(writing).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confirmed() {
+    let pair = Pair::new();
+    // A short header with the id of a connection that changes its path; the first such packet has HANDSHAKE_DONE.
+    let is_after_handshake = |packet: &[u8]| packet[0] & 0x80 == 0 && packet[1] & 0x80 != 0;
+    let middle = Middle::losing(pair.b.local().address.sockets()[0], is_after_handshake).await;
+    let first = pair.path_at(PathKind::Relayed, middle.address).await;
+    let (ours, theirs) = pair.connect().await;
+    let _direct = pair.path(PathKind::Lan).await;
+    middle.mute.store(true, Ordering::Relaxed);
+    first.connection.close(code::UNUSED, b"");
+
+    let (mut asking, mut answering) = opened(&ours, &theirs).await;
+    answering.write_u8(7).await.unwrap();
+    assert_eq!(soon(asking.read_u8()).await.unwrap(), 7);
 }
