@@ -8,10 +8,9 @@
 //! | joined, server mode | store the peer record; about 20 servers look up, dial unknown entries, and announce | poll, while it is not proven reachable |
 //! | joined, client mode | nothing | nothing |
 //!
-//! A poll asks one holder for new entries and dials them. A newcomer behind a NAT has dialled this node before it
+//! A poll asks the nearest holders for new entries and dials them. A newcomer behind a NAT has dialled this node before it
 //! announced itself, so its NAT admits that dial: the two punch a hole without any relay.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +60,8 @@ const ROLE_WITHIN: Duration = Duration::from_secs(1);
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
-/// The nearest nodes of a lookup that are polled until this node has announced itself (K of BEP 5).
+/// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them: with
+/// one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
 const POLLED: usize = 8;
 
 /// Servers that announce themselves in a round, however large the network is.
@@ -102,26 +102,10 @@ struct Progress {
     entries: Entries,
     /// The latest lookups, until this node has announced itself with their tokens.
     unannounced: Vec<Lookup>,
-    /// The nodes to poll, the next one first.
-    holders: VecDeque<Holder>,
+    /// The nodes to poll.
+    holders: Vec<Holder>,
     /// The addresses at which Mainline nodes see this one.
     observed: Vec<SocketAddr>,
-}
-
-impl Progress {
-    /// The next holder of each family, which then goes last.
-    fn next_holders(&mut self) -> Vec<Holder> {
-        let next = |is_ipv4| {
-            let index = self
-                .holders
-                .iter()
-                .position(|holder| holder.address.is_ipv4() == is_ipv4)?;
-            let holder = self.holders.remove(index)?;
-            self.holders.push_back(holder);
-            Some(holder)
-        };
-        [true, false].into_iter().filter_map(next).collect()
-    }
 }
 
 /// The answers to the lookup of an info hash in one family.
@@ -190,7 +174,7 @@ impl<A: WireAddress> Search<A> {
             clock: Clock::new(),
             entries: Entries::default(),
             unannounced: Vec::new(),
-            holders: VecDeque::new(),
+            holders: Vec::new(),
             observed: Vec::new(),
         };
         let (mut retry, mut retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
@@ -356,18 +340,18 @@ impl<A: WireAddress> Search<A> {
             tracing::debug!(%hash, holders = taken.len(), "announced this node in the Mainline DHT");
             taken
                 .iter()
+                .take(POLLED)
                 .map(|answer| Holder::of(answer, hash))
                 .collect::<Vec<_>>()
         };
         let announcements: Vec<_> = progress.unannounced.drain(..).map(announce).collect();
         let holders = join_all(announcements).await.concat();
         if !holders.is_empty() {
-            progress.holders = holders.into();
+            progress.holders = holders;
         }
     }
 
-    /// Asks the holders of each family for new entries in turn, and dials them. Returns when the address of this node
-    /// has changed.
+    /// Asks the holders for new entries, and dials them. Returns when the address of this node has changed.
     async fn poll(&self, progress: &mut Progress) {
         let began = Instant::now();
         let (mut pause, mut due) = (FIRST_POLL, began + FIRST_POLL);
@@ -385,7 +369,7 @@ impl<A: WireAddress> Search<A> {
                 });
                 Some((holder, asked.await.pop()?))
             };
-            let asked: Vec<_> = progress.next_holders().into_iter().map(ask).collect();
+            let asked: Vec<_> = progress.holders.iter().copied().map(ask).collect();
             let (answers, ()) = join(join_all(asked), self.keep_mappings()).await;
             for (holder, answer) in answers.into_iter().flatten() {
                 let has_moved = holder
