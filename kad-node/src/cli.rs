@@ -23,6 +23,7 @@ mod pinner;
 mod pipe;
 mod progress;
 mod provide;
+mod proxy;
 mod put;
 mod repair;
 mod reply;

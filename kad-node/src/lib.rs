@@ -93,9 +93,9 @@ pub use self::crawl::{Crawl, CrawlOptions};
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
-    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, ManyReport, Mutable,
-    MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, PutOptions, ShutdownReport,
-    Stored, Value, Watch, WatchOptions, topic_key,
+    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, ForwardError, KeyOutcome, ManyReport,
+    Mutable, MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, PutOptions,
+    ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;
 pub use self::storage::StorageStats;
@@ -104,8 +104,9 @@ pub use self::storage::policy::{Refusal, Validator};
 
 // Types of the other crates in signatures of this one.
 pub use kad_core::{
-    Config, Contact, Event, Finished, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters, PublicKey,
-    QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats, UnixTime,
+    Config, Contact, Event, Failure, Finished, Holder, Key, Keypair, Kind, NetworkId, NodeId, Parameters,
+    PublicKey, QueryError, QueryId, QueryStats, Record, RecordError, Rejection, ReplicaClass, Rules, Stats,
+    UnixTime,
 };
 pub use kad_net::peer_record::PeerRecord;
 pub use kad_net::quic::ConnectError as DialError;
@@ -114,7 +115,7 @@ pub use kad_net::quic::{
     PathReport, Protocol, QuicAddress, QuicLimits, Stream,
 };
 pub use kad_net::wire::Scope;
-pub use kad_net::{Transport, TransportStats, WireAddress};
+pub use kad_net::{Answer, Transport, TransportStats, WireAddress};
 pub use kad_store::{Backend, Limits, StoreError};
 
 /// The code of the README and of the guide for embedding, compiled and run.

@@ -2,6 +2,7 @@
 
 mod answers;
 mod connect;
+mod forward;
 mod locate;
 mod many;
 mod mutable;
@@ -17,12 +18,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Rejection, Rules, Stats, outcome};
+use bytes::Bytes;
+use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
 use kad_net::nat::reachability::Role;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
 use kad_net::wire::Scope;
-use kad_net::{BoxFuture, TransportStats};
+use kad_net::{Answer, BoxFuture, TransportStats};
 use kad_store::Reader;
 use tokio::sync::watch::Receiver;
 use tokio::sync::{broadcast, oneshot};
@@ -30,6 +32,7 @@ use tokio::sync::{broadcast, oneshot};
 pub use self::answers::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::connect::Applications;
 pub use self::connect::{ConnectError, Destination};
+pub use self::forward::ForwardError;
 pub use self::locate::NodeAddresses;
 pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
@@ -106,14 +109,21 @@ pub(crate) type Running = Box<dyn FnOnce() -> BoxFuture<'static, ShutdownReport>
 pub(crate) type Identify<A> =
     Box<dyn Fn(Peer) -> BoxFuture<'static, Result<Contact<A>, String>> + Send + Sync>;
 
-/// Sends an empty STORE, and returns the rejection, if any; the error is a sentence for the user.
-pub(crate) type Offer<A> =
-    Box<dyn Fn(Contact<A>) -> BoxFuture<'static, Result<Option<Rejection>, String>> + Send + Sync>;
+/// Sends a frame, and reports its progress.
+pub(crate) type SendFrame<A> = Box<
+    dyn for<'a> Fn(
+            &'a Contact<A>,
+            Bytes,
+            &'a (dyn Fn(bool) + Sync),
+        ) -> BoxFuture<'a, Result<Answer, ForwardError>>
+        + Send
+        + Sync,
+>;
 
 /// Functions of the transport, whose type the handle does not name.
 pub(crate) struct TransportAccess<A> {
     pub(crate) identify: Identify<A>,
-    pub(crate) offer: Offer<A>,
+    pub(crate) request: SendFrame<A>,
     pub(crate) stats: Box<dyn Fn() -> TransportStats + Send + Sync>,
     pub(crate) silence: Option<Box<dyn Fn() + Send + Sync>>,
     /// Connections of applications; only QUIC has them.
@@ -219,6 +229,12 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.network
     }
 
+    /// The addresses that this node accepts from others.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        self.inner.scope
+    }
+
     /// The key pair of this node, for [`put_mutable`](Self::put_mutable) under its own key.
     #[must_use]
     pub fn keypair(&self) -> &Keypair {
@@ -314,17 +330,6 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`] if it does not answer.
     pub async fn ping(&self, contact: Contact<A>) -> Result<Pong<A>, NodeError> {
         Ok(self.inner.engine.ask(Command::Ping { contact }).await?.0)
-    }
-
-    /// The reason why a node accepts no records now, or `None` if it does. [`Rejection::Busy`] means that its disk is
-    /// full or fails.
-    ///
-    /// # Errors
-    /// [`NodeError::Peer`] if it does not answer.
-    pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
-        (self.inner.transport.offer)(contact)
-            .await
-            .map_err(NodeError::Peer)
     }
 
     /// Asks one node for the contacts that it knows nearest to `target`. The answer is not verified and may name dead

@@ -1,14 +1,16 @@
-//! What a running node says about itself, and commands that join through it.
+//! What a running node says about itself, and commands that use it.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::path::PathBuf;
+use std::process::Stdio;
 
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::process::{Daemon, finish, kad_node, path, run, run_with_input, text};
+use crate::process::{Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text};
 
 #[test]
 fn a_running_node_reports_its_health_and_its_peers() {
@@ -51,7 +53,7 @@ fn a_running_node_reports_its_health_and_its_peers() {
 }
 
 #[test]
-fn commands_join_through_a_running_node_in_either_role() {
+fn commands_use_a_running_node_in_either_role() {
     let dir = tempfile::tempdir().unwrap();
     let server = Daemon::start(&["--network", "mine"]);
     let at = format!("--bootstrap={}", server.address);
@@ -64,7 +66,7 @@ fn commands_join_through_a_running_node_in_either_role() {
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
         assert_eq!(got.stdout, role.as_bytes());
         assert!(
-            got.stderr.contains("joining through the node that runs with"),
+            got.stderr.contains("using the node that runs with"),
             "{}",
             got.stderr
         );
@@ -77,6 +79,68 @@ fn commands_join_through_a_running_node_in_either_role() {
     }
     let none = run(&["get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
     assert!(none.contains("no node runs with"), "{none}");
+}
+
+#[test]
+fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
+    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut node = Daemon::with_data(own.path(), None);
+    let through_node = |command: &[&str], input: &[u8]| {
+        run_with_input(&[command, &["--data", path(own.path())]].concat(), input)
+    };
+    let store_and_fetch = |file: &[u8], copies: u64| {
+        let stored = through_node(&["put", "--json", "-"], file).json();
+        assert_eq!(stored["copies"], copies);
+        assert!(through_node(&["get", &text(&stored["key"])], b"").stdout == file);
+    };
+    store_and_fetch(b"the node has no peer, and stores it", 1);
+
+    let mut peer = Daemon::with_data(other.path(), Some(&node));
+    peer.knows(&node.id);
+    node.knows(&peer.id);
+    let file = noise(1, 200_000);
+    store_and_fetch(&file, 2);
+    let ask_peer = |command| run(&[command, "--json", "--data", path(other.path())]).json();
+    let sent = through_node(&["status", "--json"], b"").json()["bytes_sent"].as_u64();
+    assert!(sent > Some(file.len() as u64), "{sent:?}");
+    assert_eq!(ask_peer("peers")["peers"][0]["id"], node.id.as_str());
+    assert_eq!(peer.logged(&format!("contact removed id={}", node.id)).len(), 0);
+}
+
+#[test]
+fn a_command_opens_no_port_and_fails_when_its_running_node_is_killed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut node = Daemon::with_data(dir.path(), None);
+    let mut command = kad_node();
+    command.args(["put", "-", "--data", path(dir.path())]);
+    let mut put = command.stdin(Stdio::piped()).spawn().unwrap();
+    // The command reads its input only once it has started, and a pipe holds 64 KiB.
+    let mut input = put.stdin.take().unwrap();
+    input.write_all(&noise(2, 1 << 20)).unwrap();
+    if cfg!(target_os = "linux") {
+        assert_eq!(udp_sockets(put.id()), 0);
+        assert!(udp_sockets(node.pid()) > 0);
+    }
+    node.kill();
+    let failure = outcome(put);
+    assert_eq!(failure.status.code(), Some(1));
+    assert!(
+        failure.stderr.contains("has stopped; start it"),
+        "{}",
+        failure.stderr
+    );
+}
+
+/// Counts the UDP sockets of a process, by the inodes in proc_net(5).
+fn udp_sockets(pid: u32) -> usize {
+    let listed =
+        ["udp", "udp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
+    let listed = listed.concat();
+    let inodes = listed.lines().filter_map(|line| line.split_whitespace().nth(9));
+    let sockets: Vec<PathBuf> = inodes.map(|inode| format!("socket:[{inode}]").into()).collect();
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let targets = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
+    targets.filter(|target| sockets.contains(target)).count()
 }
 
 /// The names of metrics in a text.

@@ -3,18 +3,17 @@
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
-use kad_core::{Config, Contact, Kademlia, Keypair, NetworkId, Rejection, Request, Response, Rules};
-use kad_net::Transport;
+use kad_core::{Config, Kademlia, Keypair, NetworkId, Rules};
 use kad_net::wire::{Codec, Scope};
+use kad_net::{Transport, TransportError as _};
 use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
 use super::shutdown::{Shutdown, ending};
 use super::sockets::{Silence, Sockets};
-use crate::clock::{Clock, unix_now};
+use crate::clock::Clock;
 use crate::connectivity::join::{Joiner, Proof};
 use crate::connectivity::local_network::LocalNetwork;
 #[cfg(feature = "mainline")]
@@ -26,7 +25,7 @@ use crate::crawl::full_table::TableCrawler;
 use crate::engine::driver::{Driver, Parts};
 use crate::engine::handle::{DriverHandle, Start};
 use crate::engine::membership::{JoinState, TableState};
-use crate::node::{Applications, Inner, TransportAccess, WithdrawRecord};
+use crate::node::{Applications, ForwardError, Inner, TransportAccess, WithdrawRecord};
 use crate::peer::identify;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
@@ -35,8 +34,6 @@ use crate::{Node, Role, RoleChoice, SpawnError, TableMode, private};
 
 /// Commands that wait for the driver; further callers wait until there is space.
 const MAX_COMMANDS: usize = 256;
-/// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events that are buffered for a slow receiver, which then misses the oldest ones.
 const MAX_EVENTS: usize = 1024;
 
@@ -272,7 +269,7 @@ impl Builder {
             storage,
             reader,
             repair_bytes,
-            transport: transport_access(&transport, Codec::new(rules, scope), quic),
+            transport: transport_access(&transport, quic),
             running: Mutex::new(Some(running)),
         }))
     }
@@ -325,42 +322,27 @@ fn start(store: Store, policy: Arc<Policy>) -> Result<(Arc<Storage>, Reader), Sp
 
 fn transport_access<T: Transport>(
     transport: &Arc<T>,
-    codec: Codec,
     quic: Option<(Silence, Applications)>,
 ) -> TransportAccess<T::Address> {
-    let (identifying, counting, offering) = (transport.clone(), transport.clone(), transport.clone());
+    let (identifying, counting, requesting) = (transport.clone(), transport.clone(), transport.clone());
     let (silence, applications) = quic.unzip();
     TransportAccess {
         identify: Box::new(move |peer| {
             let transport = identifying.clone();
             Box::pin(async move { identify(&*transport, &peer, transport.local().id).await })
         }),
-        offer: Box::new(move |contact| {
-            let (transport, codec) = (offering.clone(), codec.clone());
-            Box::pin(async move { offer_nothing(&*transport, &codec, &contact).await })
+        request: Box::new(move |to, frame, progress| {
+            let transport = requesting.clone();
+            Box::pin(async move {
+                let answer = transport.request_reporting(to, frame, progress).await;
+                answer.map_err(|error| ForwardError {
+                    failure: error.failure(),
+                    reason: error.to_string(),
+                })
+            })
         }),
         stats: Box::new(move || counting.stats()),
         silence,
         applications,
-    }
-}
-
-/// Sends a STORE without records, which a node rejects if it accepts none.
-async fn offer_nothing<T: Transport>(
-    transport: &T,
-    codec: &Codec,
-    contact: &Contact<T::Address>,
-) -> Result<Option<Rejection>, String> {
-    let request = Request::Store { entries: Vec::new() };
-    let frame = codec.encode_request(unix_now(), true, &request);
-    let asked = transport.request(contact, frame.map_err(|error| error.to_string())?);
-    let answer = match tokio::time::timeout(OFFER_TIMEOUT, asked).await {
-        Ok(answer) => answer.map_err(|error| error.to_string())?,
-        Err(_) => return Err(format!("no answer in {} seconds", OFFER_TIMEOUT.as_secs())),
-    };
-    match codec.decode_response::<T::Address>(unix_now(), answer.frame, &request) {
-        Ok(Response::Rejected(why)) => Ok(Some(why)),
-        Ok(_) => Ok(None),
-        Err(error) => Err(error.to_string()),
     }
 }

@@ -1,20 +1,21 @@
 //! Arguments that several commands share, and the order in which flags, environment and config file apply.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use kad_core::{Contact, Keypair};
+use kad_core::{Contact, Keypair, NodeId};
 use kad_net::WireAddress as _;
 use kad_net::quic::{NetworkSecret, QuicAddress};
-use kad_node::{Builder, DEFAULT_NETWORK, Mdns, Node, NodeError, Peer, PutOptions, identity};
+use kad_node::{Builder, DEFAULT_NETWORK, Mdns, Node, NodeError, Peer, PutOptions, Scope, identity};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::Bootstrap;
 use super::config::ConfigFile;
 use super::control::{self, Request};
 use super::parse::parse_duration;
-use super::reply::{Failure, aside, notice};
+use super::reply::{Answer, Failure, aside, notice};
 
 /// Contacts of a running node through which a command joins, besides that node.
 const MAX_CONTACTS: usize = 8;
@@ -63,7 +64,7 @@ pub(crate) struct JoinArgs {
 pub(crate) struct ClientArgs {
     #[command(flatten)]
     join: JoinArgs,
-    /// Join through the node that runs with this data directory [default: KAD_DATA, or the only node that this user
+    /// Use the node that runs with this data directory [default: KAD_DATA, or the only node that this user
     /// runs here, unless bootstrap nodes are given]
     #[arg(long, value_name = "DIR", conflicts_with = "bootstrap")]
     data: Option<PathBuf>,
@@ -98,58 +99,87 @@ impl SignerArgs {
 /// How to join the network of a running node: the options with which it was started, and peers to begin with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Membership {
-    network: NetworkArgs,
-    bootstrap: Vec<String>,
+    pub(crate) network: NetworkArgs,
+    /// Whether the node accepts only public addresses from peers.
+    pub(crate) is_global: bool,
+    /// Whether the first of the contacts is the node itself. A node in client mode answers no requests.
+    pub(crate) is_server: bool,
+    contacts: Vec<([u8; 32], SocketAddr)>,
 }
 
 impl Membership {
     /// The same with peers to begin with.
     pub(crate) async fn through(&self, node: &Node) -> Result<Self, NodeError> {
-        // A node in client mode answers no requests. The addresses of the contacts also show the command whether the
-        // network is private.
-        let own = Some(node.local().clone()).filter(|_| !node.is_client());
+        let is_server = !node.is_client();
+        let own = is_server.then(|| node.local().clone());
         let contacts = node.contacts().await?.into_iter().take(MAX_CONTACTS);
         let peers = own.into_iter().chain(contacts.map(|(_, contact)| contact));
-        let peer = |contact: Contact<QuicAddress>| format!("{}@{}", contact.id, contact.address.sockets()[0]);
         Ok(Self {
             network: self.network.clone(),
-            bootstrap: peers.map(peer).collect(),
+            is_global: node.scope() == Scope::Global,
+            is_server,
+            contacts: peers
+                .map(|peer| (peer.id.to_bytes(), peer.address.sockets()[0]))
+                .collect(),
         })
+    }
+
+    pub(crate) fn contacts(&self) -> impl Iterator<Item = Contact<QuicAddress>> {
+        let contact =
+            |(id, address): &(_, SocketAddr)| Contact::new(NodeId::from_bytes(*id), (*address).into());
+        self.contacts.iter().map(contact)
     }
 }
 
 impl ClientArgs {
-    /// How to join: through the given bootstrap nodes, or else through a running node, or else through neighbours.
-    pub(crate) async fn join(&self) -> Result<JoinArgs, Failure> {
-        let JoinArgs { no_mdns, network, .. } = &self.join;
-        let given = self.data.clone();
-        if given.is_none() && (self.join.mainline || !self.join.bootstrap(&network.config()?)?.is_empty()) {
-            return Ok(self.join.clone());
+    /// The data directory of the running node to use; `None` if there is none, or bootstrap nodes are given.
+    pub(crate) fn running_node(&self) -> Result<Option<PathBuf>, Failure> {
+        let network = &self.join.network;
+        if self.data.is_none() && (self.join.mainline || !self.join.bootstrap(&network.config()?)?.is_empty())
+        {
+            return Ok(None);
         }
-        let data = match (control::named(given.as_ref()), &control::running()[..]) {
-            (Some(data), _) => data,
-            (None, [data]) if *network == NetworkArgs::default() => data.clone(),
-            _ => return Ok(self.join.clone()),
-        };
-        let Membership {
-            network: joined,
-            bootstrap,
-        } = control::read(control::ask_running(&data, &Request::Join).await?)?;
-        if network.network.is_some() && network.network != joined.network {
+        Ok(
+            match (control::named(self.data.as_ref()), &control::running()[..]) {
+                (None, [data]) if *network == NetworkArgs::default() => Some(data.clone()),
+                (named, _) => named,
+            },
+        )
+    }
+
+    /// Reads the answer of a running node, which must belong to the network that the command names.
+    pub(crate) fn membership(&self, data: &Path, answer: Answer) -> Result<Membership, Failure> {
+        let membership: Membership = control::read(answer)?;
+        let (named, joined) = (&self.join.network.network, &membership.network.network);
+        if named.is_some() && named != joined {
             return Err(Failure::usage(format!(
                 "the node that runs with {} belongs to the network {}; leave out --network, or give --bootstrap",
                 data.display(),
-                joined.network.unwrap_or_default()
+                joined.as_deref().unwrap_or_default()
             )));
         }
+        Ok(membership)
+    }
+
+    /// How a node of the command joins: through the given bootstrap nodes, or else through a running node, or else
+    /// through neighbours.
+    pub(crate) async fn join(&self) -> Result<JoinArgs, Failure> {
+        let Some(data) = self.running_node()? else {
+            return Ok(self.join.clone());
+        };
+        let membership = self.membership(&data, control::ask_running(&data, &Request::Join).await?)?;
         notice(&format!(
             "joining through the node that runs with {}",
             data.display()
         ));
+        // The addresses of the contacts also show whether the network is private.
+        let peers = membership
+            .contacts()
+            .map(|peer| format!("{}@{}", peer.id, peer.address).parse());
         Ok(JoinArgs {
-            bootstrap: parse_peers(&bootstrap.join(",")).map_err(Failure::usage)?,
-            no_mdns: *no_mdns,
-            network: joined,
+            bootstrap: peers.collect::<Result<_, _>>().map_err(Failure::usage)?,
+            no_mdns: self.join.no_mdns,
+            network: membership.network,
             ..JoinArgs::default()
         })
     }
@@ -180,7 +210,9 @@ impl NetworkArgs {
                 network_secret_file: secret.map(absolute),
                 config: self.config.as_ref().map(absolute),
             },
-            bootstrap: Vec::new(),
+            is_global: false,
+            is_server: false,
+            contacts: Vec::new(),
         }
     }
 

@@ -1,37 +1,87 @@
-//! Client commands: each starts a node in client mode, joins the network, does its work and leaves.
+//! Client commands: each works with a node in client mode, which sends its requests through a running node, or else
+//! joins the network by itself.
 
+use std::future::{pending, ready};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt as _};
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Key, Keypair, NodeId, PublicKey};
-use kad_node::{Builder, Mdns, Node, Role, RoleChoice};
+use kad_node::{Builder, Mdns, Node, Role, RoleChoice, Scope};
 
 use super::arguments::{ClientArgs, JoinArgs, NetworkArgs, PeerArgs, own_key};
+use super::control::{self, Request};
 use super::progress::Progress;
-use super::reply::{Answer, Failure};
+use super::proxy::Proxy;
+use super::reply::{Answer, Failure, notice};
 use super::signals::Stop;
 
-/// Joins the network, and works with a node that accepts no connections.
+/// Works through the running node. Without one, joins the network with a node that accepts no connections.
 pub(crate) async fn with_node<Work>(args: &ClientArgs, work: Work) -> Result<Answer, Failure>
 where
     Work: AsyncFnOnce(&Node) -> Result<Answer, Failure>,
 {
-    join_and(&args.join().await?, work).await
+    let client = match args.running_node()? {
+        Some(data) => through_running_node(args, &data).await?,
+        None => join(plain_client(&args.join().await?)?).await?,
+    };
+    client.work(work).await
 }
 
-/// The same without a choice of the running node.
+/// Always joins the network: for work that has to outlast a restart of the running node, or would displace its
+/// connections.
 pub(crate) async fn join_and<Work>(join: &JoinArgs, work: Work) -> Result<Answer, Failure>
 where
     Work: AsyncFnOnce(&Node) -> Result<Answer, Failure>,
 {
+    work_with(plain_client(join)?, work).await
+}
+
+/// A node that accepts no connections.
+fn plain_client(join: &JoinArgs) -> Result<Builder, Failure> {
     let file = join.network.config()?;
     // With a bootstrap node, the command does not wait for neighbours.
     let mdns = match join.bootstrap(&file)?.is_empty() {
         true => join.mdns(&file, Mdns::Hear),
         false => Mdns::Off,
     };
-    let builder = client(join.builder(&file)?, own_key(None)?).port_mapping(false);
-    work_with(builder.mdns(mdns), work).await
+    let builder = client(join.builder(&file)?, own_key(None)?);
+    Ok(builder.port_mapping(false).mdns(mdns))
+}
+
+/// Starts a node whose requests the running node sends. It needs only one contact, and does not join.
+async fn through_running_node(args: &ClientArgs, data: &Path) -> Result<Client, Failure> {
+    let keypair = own_key(None)?;
+    let (answer, stream) = control::open(data, &Request::Proxy(keypair.node_id().to_bytes())).await?;
+    let membership = args.membership(data, answer)?;
+    let shown = data.display();
+    notice(&format!("using the node that runs with {shown}"));
+    let (proxy, connection) = Proxy::start(keypair.node_id(), stream);
+    let scope = if membership.is_global {
+        Scope::Global
+    } else {
+        Scope::Any
+    };
+    let builder = membership.network.builder(&membership.network.config()?)?;
+    let builder = client(builder, keypair.clone()).scope(scope);
+    let node = builder.spawn_with(keypair, proxy).await?;
+    // The routing table of a server has all the others.
+    let first = membership
+        .contacts()
+        .take(if membership.is_server { 1 } else { usize::MAX });
+    let pings: FuturesUnordered<_> = first.map(|contact| node.ping(contact)).collect();
+    if !pings.any(|pong| ready(pong.is_ok())).await {
+        return Err(Failure::usage(format!(
+            "the node that runs with {shown} reaches no peer; 'kad-node status' says why"
+        )));
+    }
+    let stopped = Failure::negative(format!(
+        "the node that runs with {shown} has stopped; start it, and run the command again"
+    ));
+    let lost = connection.map(|_| stopped).boxed();
+    Ok(Client { node, lost })
 }
 
 /// Joins the network, and works with a node that connects to peers through NATs.
@@ -106,7 +156,7 @@ pub(crate) async fn named_instead(node: &Node, digits: [u8; 32]) -> Option<Strin
 }
 
 /// Starts a node and waits until it has joined, or is the first server. SIGINT, SIGTERM and SIGHUP end the wait.
-async fn join(builder: Builder) -> Result<Node, Failure> {
+async fn join(builder: Builder) -> Result<Client, Failure> {
     let mut stop = Stop::new()?;
     let _joining = Progress::waiting("joining the network");
     let joined = async {
@@ -116,7 +166,8 @@ async fn join(builder: Builder) -> Result<Node, Failure> {
             joined = node.joined() => joined?,
             Ok(_) = role.wait_for(|role| *role == Role::Server) => {}
         }
-        Ok(node)
+        let lost = pending().boxed();
+        Ok(Client { node, lost })
     };
     tokio::select! {
         biased;
@@ -130,15 +181,34 @@ async fn work_with<Work>(builder: Builder, work: Work) -> Result<Answer, Failure
 where
     Work: AsyncFnOnce(&Node) -> Result<Answer, Failure>,
 {
-    let node = join(builder).await?;
-    let answer = tokio::select! {
-        answer = work(&node) => answer,
-        () = node.ended() => Err(Failure::negative(
-            "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see why",
-        )),
-    };
-    leave(&node).await;
-    answer
+    join(builder).await?.work(work).await
+}
+
+/// A node that is ready for the work of a command.
+struct Client {
+    node: Node,
+    /// Resolves if the running node that it uses stops.
+    lost: BoxFuture<'static, Failure>,
+}
+
+impl Client {
+    /// Works and leaves.
+    async fn work<Work>(self, work: Work) -> Result<Answer, Failure>
+    where
+        Work: AsyncFnOnce(&Node) -> Result<Answer, Failure>,
+    {
+        let Self { node, lost } = self;
+        let answer = tokio::select! {
+            biased;
+            failure = lost => Err(failure),
+            answer = work(&node) => answer,
+            () = node.ended() => Err(Failure::negative(
+                "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see why",
+            )),
+        };
+        leave(&node).await;
+        answer
+    }
 }
 
 /// Peers are notified at once that the connections close. The rest of a shutdown only waits for dials without answer.

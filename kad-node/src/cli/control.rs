@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
 use super::reply::{Answer, Failure};
@@ -35,6 +35,8 @@ pub(crate) enum Request {
     Peers,
     /// How to join its network.
     Join,
+    /// The same, and then the connection carries the DHT requests of the command with this id (`proxy.rs`).
+    Proxy([u8; 32]),
     /// The pinned files.
     Pinned,
     Pin(Vec<String>),
@@ -108,10 +110,15 @@ fn directories(listed: &str) -> Vec<PathBuf> {
 
 /// Sends a request, and returns the answer of the node. `None` if no node runs with this directory.
 pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer, Failure>> {
-    let stream = UnixStream::connect(data.join(SOCKET)).await.ok()?;
-    let answer = tokio::time::timeout(ANSWER_WITHIN, exchange(stream, request)).await;
+    Some(converse(data, request).await?.map(|(answer, _)| answer))
+}
+
+/// [`ask`], which also returns the connection.
+async fn converse(data: &Path, request: &Request) -> Option<Result<(Answer, UnixStream), Failure>> {
+    let mut stream = UnixStream::connect(data.join(SOCKET)).await.ok()?;
+    let answer = tokio::time::timeout(ANSWER_WITHIN, exchange(&mut stream, request)).await;
     let why = match answer {
-        Ok(Ok(answer)) => return Some(answer),
+        Ok(Ok(answer)) => return Some(answer.map(|answer| (answer, stream))),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("{} s have passed", ANSWER_WITHIN.as_secs()),
     };
@@ -123,7 +130,12 @@ pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer,
 
 /// [`ask`], where the node has to run.
 pub(crate) async fn ask_running(data: &Path, request: &Request) -> Result<Answer, Failure> {
-    ask(data, request).await.unwrap_or_else(|| {
+    Ok(open(data, request).await?.0)
+}
+
+/// [`ask_running`], which also returns the connection.
+pub(crate) async fn open(data: &Path, request: &Request) -> Result<(Answer, UnixStream), Failure> {
+    converse(data, request).await.unwrap_or_else(|| {
         if data.is_file() {
             return Err(not_a_directory(data));
         }
@@ -151,12 +163,14 @@ pub(crate) fn read<T: DeserializeOwned>(answer: Answer) -> Result<T, Failure> {
     })
 }
 
-async fn exchange(mut stream: UnixStream, request: &Request) -> io::Result<Result<Answer, Failure>> {
+async fn exchange(stream: &mut UnixStream, request: &Request) -> io::Result<Result<Answer, Failure>> {
     let mut line = serde_json::to_vec(request)?;
     line.push(b'\n');
     stream.write_all(&line).await?;
     let mut answer = Vec::new();
-    stream.take(MAX_ANSWER).read_to_end(&mut answer).await?;
+    BufReader::new(stream.take(MAX_ANSWER))
+        .read_until(b'\n', &mut answer)
+        .await?;
     Ok(serde_json::from_slice(&answer)?)
 }
 

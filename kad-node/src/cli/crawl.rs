@@ -6,7 +6,7 @@ use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PA
 use kad_node::{CrawlOptions, Node};
 
 use super::arguments::ClientArgs;
-use super::client::with_node;
+use super::client::join_and;
 use super::parse::parse_count;
 use super::progress::Progress;
 use super::reply::{Answer, Failure};
@@ -40,7 +40,7 @@ pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
         .max_nodes(args.max_nodes);
     // Signals are caught from here on. Before the crawl begins they end the command, afterwards only the crawl.
     let mut stop = Stop::new()?;
-    with_node(&args.client, async |node: &Node| {
+    join_and(&args.client.join().await?, async |node: &Node| {
         let mut signal = None;
         let stopped = async { signal = Some(stop.signal().await) };
         let bar = Progress::nodes("crawling");

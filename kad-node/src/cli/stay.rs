@@ -8,7 +8,7 @@ use kad_node::Node;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::client::with_node;
+use super::client::join_and;
 use super::lists::ItemReporter;
 use super::provide::{Announcement, ProvideArgs, report};
 use super::reply::{Answer, Failure};
@@ -21,7 +21,7 @@ pub(crate) async fn stay(args: ProvideArgs) -> Result<Answer, Failure> {
     // Signals are caught from here on.
     let mut stop = Stop::new()?;
     let (announcement, client) = args.read().await?;
-    with_node(&client, async |node| {
+    join_and(&client.join().await?, async |node| {
         tokio::select! {
             failed = renew(node, &announcement) => return Err(failed),
             () = stop.wait() => {}

@@ -9,7 +9,7 @@ use kad_node::{Change, Node, WatchOptions};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
-use super::client::with_node;
+use super::client::join_and;
 use super::mutable::RecordArgs;
 use super::parse::{date, hex, parse_count, parse_duration, until};
 use super::reply::{self, Answer, Failure};
@@ -40,7 +40,7 @@ pub(crate) struct WatchArgs {
 }
 
 pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
-    with_node(&args.client, async |node| {
+    join_and(&args.client.join().await?, async |node| {
         let digits = NodeId::from_bytes(*args.record.public_key.as_bytes());
         tokio::select! {
             answer = print_changes(node, &args) => answer,

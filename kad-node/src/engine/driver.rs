@@ -71,7 +71,19 @@ pub(crate) enum DriverCommand<A> {
         due: UnixTime,
         answer: oneshot::Sender<Verdict>,
     },
+    /// Answer the request of a client on this machine.
+    Serve {
+        from: Contact<A>,
+        request: Request,
+        answer: oneshot::Sender<Response<A>>,
+    },
     Shutdown,
+}
+
+/// Where the response to a request goes.
+enum Requester<A, R> {
+    Peer(R),
+    Local(oneshot::Sender<Response<A>>),
 }
 
 /// Results that tasks and the store send to the driver.
@@ -147,8 +159,8 @@ pub(crate) struct Driver<T: Transport> {
     queries: HashMap<QueryId, Answer<T::Address>>,
     /// The tasks of requests in flight; the state machine limits their number.
     requests: HashMap<RequestId, AbortHandle>,
-    /// Peers that wait for an answer; the transport limits their number.
-    replies: HashMap<ReplyId, T::Reply>,
+    /// Requests that wait for their response; the transport limits those of peers.
+    replies: HashMap<ReplyId, Requester<T::Address, T::Reply>>,
     next_reply: u64,
     /// Limits how many contacts are dialled at their former addresses.
     checks: Arc<Semaphore>,
@@ -215,8 +227,8 @@ impl<T: Transport> Driver<T> {
                 }
                 taken = incoming.recv_many(&mut asked, BATCH) => {
                     running = taken > 0;
-                    for request in asked.drain(..) {
-                        driver.serve(request);
+                    for Incoming { from, client_mode, request, reply } in asked.drain(..) {
+                        driver.serve(from, client_mode, request, Requester::Peer(reply));
                     }
                 }
             }
@@ -284,21 +296,26 @@ impl<T: Transport> Driver<T> {
             }
             DriverCommand::Look(look) => look(&self.parts.machine),
             DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
+            DriverCommand::Serve {
+                from,
+                request,
+                answer,
+            } => self.serve(from, true, request, Requester::Local(answer)),
             DriverCommand::Shutdown => return false,
         }
         true
     }
 
-    fn serve(&mut self, incoming: Incoming<T::Address, T::Reply>) {
-        let Incoming {
-            from,
-            client_mode,
-            request,
-            reply,
-        } = incoming;
+    fn serve(
+        &mut self,
+        from: Contact<T::Address>,
+        client_mode: bool,
+        request: Request,
+        requester: Requester<T::Address, T::Reply>,
+    ) {
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
-        self.replies.insert(reply_to, reply);
+        self.replies.insert(reply_to, requester);
         self.feed(Input::Request {
             from,
             authenticated: true,

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kad_core::Key;
+use kad_core::{Key, NodeId};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::cli::arguments::Membership;
@@ -17,6 +18,7 @@ use crate::cli::control::{NEW_SOCKET, Request, SOCKET};
 use crate::cli::parse::parse_key;
 use crate::cli::pin::list::{Pinned, unpinned};
 use crate::cli::pinner::Pins;
+use crate::cli::proxy;
 use crate::cli::reply::{Answer, Failure};
 use crate::cli::status::Running;
 
@@ -25,6 +27,9 @@ const MAX_REQUEST: u64 = 512 << 10;
 
 /// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
+
+/// Commands whose requests this node forwards at a time. Full: a further one fails.
+const MAX_COMMANDS: usize = 128;
 
 /// What commands can ask of a running node.
 pub(super) struct Control {
@@ -46,10 +51,11 @@ impl Control {
                 return;
             }
         };
+        let mut proxies = JoinSet::new();
         loop {
             match listener.accept().await {
                 Ok((stream, _)) => {
-                    if let Err(error) = self.answer(stream).await {
+                    if let Err(error) = self.answer(stream, &mut proxies).await {
                         tracing::debug!(%error, "a command got no answer");
                     }
                 }
@@ -62,19 +68,31 @@ impl Control {
         }
     }
 
-    async fn answer(&self, mut stream: UnixStream) -> io::Result<()> {
+    async fn answer(&self, mut stream: UnixStream, proxies: &mut JoinSet<()>) -> io::Result<()> {
         let mut line = Vec::new();
         let (reader, mut writer) = stream.split();
         let mut reader = BufReader::new(reader.take(MAX_REQUEST));
         timeout(TRANSFER_WITHIN, reader.read_until(b'\n', &mut line)).await??;
+        while proxies.try_join_next().is_some() {}
+        let mut command = None;
         let answer = match serde_json::from_slice(&line) {
+            Ok(Request::Proxy(_)) if proxies.len() >= MAX_COMMANDS => Err(Failure::usage(format!(
+                "{MAX_COMMANDS} commands use the running node; try again later, or give --bootstrap"
+            ))),
+            Ok(request @ Request::Proxy(id)) => {
+                command = Some(NodeId::from_bytes(id));
+                self.respond(request).await
+            }
             Ok(request) => self.respond(request).await,
             Err(_) => Err(Failure::usage("the running node has another version; restart it")),
         };
         let mut answer = serde_json::to_vec(&answer)?;
         answer.push(b'\n');
         timeout(TRANSFER_WITHIN, writer.write_all(&answer)).await??;
-        writer.shutdown().await
+        if let Some(command) = command {
+            proxies.spawn(proxy::serve(self.running.node.clone(), command, stream));
+        }
+        Ok(())
     }
 
     async fn respond(&self, request: Request) -> Result<Answer, Failure> {
@@ -88,7 +106,7 @@ impl Control {
         match request {
             Request::Status => Ok(self.running.status().await?),
             Request::Peers => Ok(self.running.peers().await?),
-            Request::Join => Ok(data(json!(self.membership.through(node).await?))),
+            Request::Join | Request::Proxy(_) => Ok(data(json!(self.membership.through(node).await?))),
             Request::Pinned => {
                 let wanted = pins()?.files().keys();
                 let listing = node.files().pinned(wanted).await?;

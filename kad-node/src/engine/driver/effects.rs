@@ -17,7 +17,7 @@ use kad_store::{
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Completion, Driver};
+use super::{Completion, Driver, Requester};
 use crate::clock::unix_now;
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
@@ -40,12 +40,18 @@ impl<T: Transport> Driver<T> {
                     reply_to,
                     mut response,
                 } => {
-                    let Some(reply) = self.replies.remove(&reply_to) else {
-                        continue;
-                    };
                     for contact in response.contacts_mut() {
                         self.parts.transport.complete(contact);
                     }
+                    let reply = match self.replies.remove(&reply_to) {
+                        Some(Requester::Peer(reply)) => reply,
+                        Some(Requester::Local(answer)) => {
+                            // The client may have cancelled its request.
+                            let _ = answer.send(response);
+                            continue;
+                        }
+                        None => continue,
+                    };
                     let codec = self.parts.codec.clone();
                     tokio::spawn(async move {
                         match codec.encode_response(unix_now(), &response) {

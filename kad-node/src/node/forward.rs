@@ -1,0 +1,133 @@
+//! Sends the requests of other programs through a node.
+
+use bytes::Bytes;
+use kad_core::{Contact, Failure, NodeId, Rejection, Request, Response};
+use kad_net::wire::Codec;
+use kad_net::{Answer, TransportError, WireAddress};
+use tokio::sync::oneshot;
+use tokio::time::{Duration, Instant, timeout};
+
+use super::Node;
+use crate::clock::unix_now;
+use crate::engine::driver::DriverCommand;
+use crate::error::NodeError;
+
+/// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Why a forwarded request has no answer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct ForwardError {
+    /// What it says about the peer.
+    pub failure: Failure,
+    /// The error of the transport or of the codec.
+    pub reason: String,
+}
+
+impl ForwardError {
+    /// A failure that says nothing about the peer.
+    #[must_use]
+    pub fn local(reason: impl ToString) -> Self {
+        Self {
+            failure: Failure::Local,
+            reason: reason.to_string(),
+        }
+    }
+}
+
+impl TransportError for ForwardError {
+    fn failure(&self) -> Failure {
+        self.failure
+    }
+}
+
+impl<A: WireAddress> Node<A> {
+    /// Sends a DHT request of a trusted client over the connections of this node, so that programs on one machine share
+    /// its port, its connections and its uplink. The arguments are those of
+    /// [`Transport::request_reporting`](kad_net::Transport::request_reporting), and there is no timeout.
+    ///
+    /// Peers take the request for one of this node, and never name this node in their answers. So the client needs it as
+    /// a contact: a request to this node is answered here, as one of the client with the id `from`.
+    ///
+    /// # Errors
+    /// If `frame` is no request of this network, or the transport fails.
+    pub async fn forward(
+        &self,
+        from: NodeId,
+        to: &Contact<A>,
+        frame: Bytes,
+        progress: &(dyn Fn(bool) + Sync),
+    ) -> Result<Answer, ForwardError> {
+        let decoded = self.codec().decode_request(unix_now(), frame);
+        let request = decoded.map_err(ForwardError::local)?.request;
+        match to.id == self.id() {
+            true => self.answer(from, request).await,
+            false => self.send(to, &request, progress).await,
+        }
+    }
+
+    /// The reason why a node accepts no records now, or `None` if it does. [`Rejection::Busy`] means that its disk is
+    /// full or fails.
+    ///
+    /// # Errors
+    /// [`NodeError::Peer`] if it does not answer.
+    pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
+        let request = Request::Store { entries: Vec::new() };
+        let answer = match timeout(OFFER_TIMEOUT, self.send(&contact, &request, &|_| ())).await {
+            Ok(answer) => answer.map_err(|error| NodeError::Peer(error.reason))?,
+            Err(_) => {
+                let seconds = OFFER_TIMEOUT.as_secs();
+                return Err(NodeError::Peer(format!("no answer in {seconds} seconds")));
+            }
+        };
+        match self
+            .codec()
+            .decode_response::<A>(unix_now(), answer.frame, &request)
+        {
+            Ok(Response::Rejected(why)) => Ok(Some(why)),
+            Ok(_) => Ok(None),
+            Err(error) => Err(NodeError::Peer(error.to_string())),
+        }
+    }
+
+    /// Sends a request in the mode of this node. Peers remove a server from their routing tables after one in client
+    /// mode.
+    async fn send(
+        &self,
+        to: &Contact<A>,
+        request: &Request,
+        progress: &(dyn Fn(bool) + Sync),
+    ) -> Result<Answer, ForwardError> {
+        let frame = self.codec().encode_request(unix_now(), self.is_client(), request);
+        (self.inner.transport.request)(to, frame.map_err(ForwardError::local)?, progress).await
+    }
+
+    /// Answers a request of a client on this machine.
+    async fn answer(&self, from: NodeId, request: Request) -> Result<Answer, ForwardError> {
+        let (began, (answer, response)) = (Instant::now(), oneshot::channel());
+        let serve = DriverCommand::Serve {
+            from: Contact::new(from, self.local().address.clone()),
+            request: self.inner.policy.of_request(request),
+            answer,
+        };
+        self.inner
+            .engine
+            .order(serve)
+            .await
+            .map_err(ForwardError::local)?;
+        let response = response
+            .await
+            .map_err(|_| ForwardError::local(NodeError::Stopped))?;
+        let frame = self.codec().encode_response(unix_now(), &response);
+        Ok(Answer {
+            frame: frame.map_err(ForwardError::local)?,
+            warm: true,
+            took: began.elapsed(),
+        })
+    }
+
+    fn codec(&self) -> Codec {
+        Codec::new(self.inner.rules, self.inner.scope)
+    }
+}
