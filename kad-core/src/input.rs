@@ -44,8 +44,9 @@ pub enum Input<A> {
     ///
     /// A driver that queues large requests for the node's own uplink passes `sent: false` at once, and `sent: true`
     /// when the peer's host has acknowledged the last byte. In between, the request has no deadline as long as any
-    /// request makes progress; afterwards its deadlines start. While a large response arrives, `sent: true` may be
-    /// repeated: it marks the peer as slow, not as unresponsive. Unknown and ended ids are ignored.
+    /// request makes progress, or `sent: false` is repeated within 30 s because other users of the uplink make progress.
+    /// Afterwards its deadlines start. While a large response arrives, `sent: true` may be repeated: it marks the peer as
+    /// slow, not as unresponsive. Unknown and ended ids are ignored.
     Progress {
         /// The request.
         id: RequestId,

@@ -94,8 +94,8 @@ pub trait Transport: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Answer, Self::Error>> + Send;
 
     /// Like [`request`](Self::request), but reports progress if large frames have to wait for the uplink:
-    /// `progress(false)` before the frame waits, `progress(true)` when the peer has acknowledged its last byte, and
-    /// again while a large answer arrives. The default reports nothing.
+    /// `progress(false)` before the frame waits and again while the queue advances, `progress(true)` when the peer has
+    /// acknowledged its last byte and again while a large answer arrives. The default reports nothing.
     ///
     /// # Errors
     /// As for [`request`](Self::request).

@@ -43,12 +43,12 @@ impl<A: Address> Kademlia<A> {
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
+        let was_queued = request.state == RequestState::Sending;
         match (request.state, sent) {
             (RequestState::Sending, true) => {
                 (request.state, request.sent) = (RequestState::Waiting, now.monotonic);
                 self.uplink_moved = now.monotonic;
             }
-            (RequestState::Sending, false) => return,
             (state, false) => {
                 request.state = RequestState::Sending;
                 // The query waits for it again: not the peer was slow, but the way to it.
@@ -70,7 +70,7 @@ impl<A: Address> Kademlia<A> {
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.progress = now.monotonic;
         }
-        if request.was_suspect && !sent {
+        if request.was_suspect && !sent && !was_queued {
             // Another peer is asked at once, as if the request had left at once.
             self.hedge(now, handle, out);
         }

@@ -56,7 +56,7 @@ pub(crate) async fn ask_reporting(
     // stream is open (RFC 9000, section 3.2).
     let turn = if uplink.is_queue_for(connection, frame.len()) {
         progress(false);
-        Some(uplink.turn(Queue::Requests).await)
+        Some(uplink.turn_reporting(|| progress(false)).await)
     } else {
         None
     };

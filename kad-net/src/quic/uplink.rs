@@ -61,6 +61,9 @@ const SLOWER: u32 = 10;
 /// See [`SLOWER`].
 const PATIENT: Duration = Duration::from_secs(2);
 
+/// Interval of reports that the queue advances: a third of the time for which the state machine waits for one.
+const REPORT_EVERY: Duration = Duration::from_secs(10);
+
 /// Which queue a large frame waits in.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Queue {
@@ -210,6 +213,8 @@ pub(crate) struct Uplink {
     /// Notifies the frame whose turn it is of acknowledgements.
     room: Notify,
     turn: tokio::sync::Mutex<()>,
+    /// Counts turns.
+    turns: AtomicU64,
     /// At most one frame of each queue waits for the turn.
     queues: [tokio::sync::Mutex<()>; 2],
     /// Whether frames to this machine take turns as well.
@@ -226,6 +231,7 @@ impl Uplink {
             window: Mutex::new(Window::new(now)),
             room: Notify::new(),
             turn: tokio::sync::Mutex::default(),
+            turns: AtomicU64::new(0),
             queues: Default::default(),
             limits_loopback,
             origin: now,
@@ -243,7 +249,23 @@ impl Uplink {
     pub(crate) async fn turn(&self, queue: Queue) -> Turn<'_> {
         // Dropped when the turn has come, so that the next frame of the queue waits for it.
         let _waiting = self.queues[queue as usize].lock().await;
-        self.turn.lock().await
+        let turn = self.turn.lock().await;
+        self.turns.fetch_add(1, Relaxed);
+        turn
+    }
+
+    /// Waits for the turn of a request, and reports while other frames get theirs. They may be those of another state
+    /// machine, so the one of the request would take the uplink for stalled.
+    pub(crate) async fn turn_reporting(&self, advanced: impl Fn()) -> Turn<'_> {
+        let mut turn = std::pin::pin!(self.turn(Queue::Requests));
+        loop {
+            let before = self.turns.load(Relaxed);
+            match tokio::time::timeout(REPORT_EVERY, &mut turn).await {
+                Ok(turn) => return turn,
+                Err(_) if self.turns.load(Relaxed) != before => advanced(),
+                Err(_) => {}
+            }
+        }
     }
 
     /// Sends a frame whose turn has come on a stream, and waits until the peer's host has acknowledged all of it, or is
@@ -552,5 +574,25 @@ mod tests {
         let ms = Duration::from_millis;
         let (delivered, _) = line(1_250_000, ms(15), ms(10));
         assert!(delivered * 2 >= 1_250_000, "{delivered}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_request_reports_only_while_other_frames_get_their_turns() {
+        let (uplink, reports) = (Uplink::new(false), AtomicU64::new(0));
+        let first = uplink.turn(Queue::Requests).await;
+        let others = async {
+            tokio::time::sleep(REPORT_EVERY * 5 / 2).await;
+            assert_eq!(reports.load(Relaxed), 0);
+            drop(first);
+        };
+        let second = async {
+            let _turn = uplink.turn(Queue::Requests).await;
+            tokio::time::sleep(3 * REPORT_EVERY).await;
+        };
+        let third = uplink.turn_reporting(|| {
+            reports.fetch_add(1, Relaxed);
+        });
+        drop(tokio::join!(others, second, third));
+        assert_eq!(reports.load(Relaxed), 1);
     }
 }

@@ -31,6 +31,8 @@ struct Bench {
     uplink: Option<Duration>,
     /// When the uplink is free again.
     free: Instant,
+    /// Until then, the uplink reports every 10 s that the queue advances.
+    shared_until: Instant,
     pings: Vec<NodeId>,
     ended: BTreeMap<QueryId, Event<u32>>,
 }
@@ -55,6 +57,7 @@ impl Bench {
             disks: BTreeMap::new(),
             uplink: None,
             free: Instant::ZERO,
+            shared_until: Instant::ZERO,
             pings: Vec::new(),
             ended: BTreeMap::new(),
         };
@@ -112,6 +115,11 @@ impl Bench {
                     if let (Some(takes), Request::Store { .. }) = (self.uplink, &request) {
                         let queued = Input::Progress { id, sent: false };
                         self.machine.handle(self.now, queued, &mut self.out);
+                        let reports = (1..).map(|n| left + n * Duration::from_secs(10));
+                        for at in reports.take_while(|at| *at < self.shared_until) {
+                            self.coming
+                                .insert((at, id.0), Input::Progress { id, sent: false });
+                        }
                         self.free = self.free.max(left) + takes;
                         left = self.free;
                         let sent = Input::Progress { id, sent: true };
@@ -431,4 +439,28 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
     );
     let timeouts = Config::default().tuning.timeouts;
     assert!(effort.took < timeouts.initial / 2, "{:?}", effort.took);
+}
+
+#[test]
+fn a_store_waits_for_a_shared_uplink_only_while_its_queue_advances() {
+    for advances in [true, false] {
+        let mut bench = Bench::new();
+        bench.uplink = Some(Duration::from_millis(100));
+        bench.free = bench.now.monotonic + Duration::from_secs(95);
+        if advances {
+            bench.shared_until = bench.free;
+        }
+        let began = bench.now.monotonic;
+        let (stored, _) = bench.run::<outcome::Stored<_>>(Command::Store {
+            record: record(b"one"),
+            expected: None,
+            pin: false,
+            enough: usize::MAX,
+        });
+        assert_eq!(stored.is_ok(), advances);
+        assert_eq!(
+            bench.now.monotonic.since(began) > Duration::from_secs(95),
+            advances
+        );
+    }
 }
