@@ -217,7 +217,7 @@ impl State {
         tokio::pin!(carried);
         let mut attached = Some(path.attach(&self.session));
         // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
-        // until the server has confirmed the handshake, or the path has failed.
+        // until the server has confirmed the handshake, or the path is closed.
         let mut first = self.dialled.then(|| path.attach(&self.session));
         drop(path);
         let (mut asks, mut moves) = (None, false);
@@ -254,7 +254,7 @@ impl State {
                 }
                 () = tokio::time::sleep(CONFIRMED_SOON), if moves => {}
             }
-            first.take_if(|first| self.is_confirmed() || first.path.is_suspect() || first.path.is_dead());
+            first.take_if(|first| self.is_confirmed() || first.path.is_dead());
             moves = first.is_some();
             if let (Some(migrating), Some(attached), false) = (&mut *migrating, &attached, moves) {
                 migrating.migrate(attached.path.target());
