@@ -188,6 +188,8 @@ impl<A: WireAddress> Node<A> {
         mut done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         options.check()?;
+        // Regions depend on the size of the network. If joining fails, so do the bulks.
+        let _ = self.joined().await;
         let mut records = (0..).zip(records);
         let mut report = ManyReport::default();
         loop {
