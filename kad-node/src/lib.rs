@@ -93,8 +93,8 @@ pub use self::crawl::{Crawl, CrawlOptions};
 pub use self::engine::membership::JoinState;
 pub use self::error::{JoinError, NodeError, SpawnError};
 pub use self::node::{
-    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, ForwardError, KeyOutcome, ManyReport,
-    Mutable, MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, PutOptions,
+    Change, Closest, ConnectError, DEFAULT_LIFETIME, Destination, KeyOutcome, ManyReport, Mutable,
+    MutableOptions, Node, NodeAddresses, NodeStats, PeerContacts, Pong, Provider, ProxyError, PutOptions,
     ShutdownReport, Stored, Value, Watch, WatchOptions, topic_key,
 };
 pub use self::peer::Peer;

@@ -2,11 +2,11 @@
 
 mod answers;
 mod connect;
-mod forward;
 mod locate;
 mod many;
 mod mutable;
 mod pinning;
+mod proxy;
 mod reach;
 mod records;
 mod seen;
@@ -32,10 +32,10 @@ use tokio::sync::{broadcast, oneshot};
 pub use self::answers::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::connect::Applications;
 pub use self::connect::{ConnectError, Destination};
-pub use self::forward::ForwardError;
 pub use self::locate::NodeAddresses;
 pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
+pub use self::proxy::ProxyError;
 pub use self::records::{PutOptions, topic_key};
 pub(crate) use self::seen::Seen;
 pub use self::watch::{Change, Watch, WatchOptions};
@@ -115,7 +115,7 @@ pub(crate) type SendFrame<A> = Box<
             &'a Contact<A>,
             Bytes,
             &'a (dyn Fn(bool) + Sync),
-        ) -> BoxFuture<'a, Result<Answer, ForwardError>>
+        ) -> BoxFuture<'a, Result<Answer, ProxyError>>
         + Send
         + Sync,
 >;

@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use kad_node::{Key, Mdns, Node, Peer, RoleChoice};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
@@ -105,6 +106,56 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
     assert!(sent > Some(file.len() as u64), "{sent:?}");
     assert_eq!(ask_peer("peers")["peers"][0]["id"], node.id.as_str());
     assert_eq!(peer.logged(&format!("contact removed id={}", node.id)).len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn many_files_stored_through_a_running_node_reach_the_nodes_nearest_to_their_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("node");
+    let daemon = Daemon::with_data(&data, None);
+    let mut nodes = Vec::new();
+    for _ in 0..60 {
+        let builder = Node::builder().listen("127.0.0.1:0".parse().unwrap());
+        let builder = builder
+            .mdns(Mdns::Off)
+            .peer_record(false)
+            .role(RoleChoice::Server);
+        let node = builder
+            .bootstrap(daemon.address.parse::<Peer>().unwrap())
+            .spawn()
+            .await
+            .unwrap();
+        node.joined().await.unwrap();
+        nodes.push(node);
+    }
+    let mut put = kad_node();
+    put.args(["put", "--data", path(&data)]);
+    for number in 0..40 {
+        let file = dir.path().join(number.to_string());
+        fs::write(&file, noise(number, 100)).unwrap();
+        put.arg(file);
+    }
+    let listed = finish(&mut put).text();
+    let keys: Vec<Key> = listed.lines().map(|line| line[..64].parse().unwrap()).collect();
+    assert_eq!(keys.len(), 40);
+    // A busy machine may replace a few late holders.
+    let (mut wanted, mut missing) = (0, 0);
+    for node in &nodes {
+        let rank = |key: &Key| {
+            let distance = |node: &Node| key.distance(node.id().to_key());
+            nodes
+                .iter()
+                .filter(|other| distance(other) < distance(node))
+                .count()
+        };
+        let nearest_to = keys.iter().filter(|key| rank(key) < 19).count() as u64;
+        wanted += nearest_to;
+        missing += nearest_to.saturating_sub(node.stats().await.unwrap().storage.records);
+    }
+    assert!(
+        missing <= wanted / 10,
+        "{missing} of {wanted} replicas are missing"
+    );
 }
 
 #[test]

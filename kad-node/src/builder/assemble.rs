@@ -25,7 +25,7 @@ use crate::crawl::full_table::TableCrawler;
 use crate::engine::driver::{Driver, Parts};
 use crate::engine::handle::{DriverHandle, Start};
 use crate::engine::membership::{JoinState, TableState};
-use crate::node::{Applications, ForwardError, Inner, TransportAccess, WithdrawRecord};
+use crate::node::{Applications, Inner, ProxyError, TransportAccess, WithdrawRecord};
 use crate::peer::identify;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Policy;
@@ -335,7 +335,7 @@ fn transport_access<T: Transport>(
             let transport = requesting.clone();
             Box::pin(async move {
                 let answer = transport.request_reporting(to, frame, progress).await;
-                answer.map_err(|error| ForwardError {
+                answer.map_err(|error| ProxyError {
                     failure: error.failure(),
                     reason: error.to_string(),
                 })

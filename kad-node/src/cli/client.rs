@@ -51,7 +51,7 @@ fn plain_client(join: &JoinArgs) -> Result<Builder, Failure> {
     Ok(builder.port_mapping(false).mdns(mdns))
 }
 
-/// Starts a node whose requests the running node sends. It needs only one contact, and does not join.
+/// Starts a node whose requests the running node sends. It fills no buckets.
 async fn through_running_node(args: &ClientArgs, data: &Path) -> Result<Client, Failure> {
     let keypair = own_key(None)?;
     let (answer, stream) = control::open(data, &Request::Proxy(keypair.node_id().to_bytes())).await?;
@@ -67,12 +67,18 @@ async fn through_running_node(args: &ClientArgs, data: &Path) -> Result<Client, 
     let builder = membership.network.builder(&membership.network.config()?)?;
     let builder = client(builder, keypair.clone()).scope(scope);
     let node = builder.spawn_with(keypair, proxy).await?;
-    // The routing table of a server has all the others.
+    // A server returns further contacts from its routing table.
     let first = membership
         .contacts()
         .take(if membership.is_server { 1 } else { usize::MAX });
-    let pings: FuturesUnordered<_> = first.map(|contact| node.ping(contact)).collect();
-    if !pings.any(|pong| ready(pong.is_ok())).await {
+    let ping = |contact| {
+        let node = node.clone();
+        tokio::spawn(async move { node.ping(contact).await })
+    };
+    let pings: FuturesUnordered<_> = first.map(ping).collect();
+    let has_contact = pings.any(|pong| ready(matches!(pong, Ok(Ok(_))))).await;
+    // The regions of bulk writes and the Sybil defence need the size of the network, which this lookup estimates.
+    if !has_contact || node.closest(node.id().to_key()).await.is_err() {
         return Err(Failure::usage(format!(
             "the node that runs with {shown} reaches no peer; 'kad-node status' says why"
         )));

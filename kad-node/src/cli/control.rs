@@ -35,7 +35,7 @@ pub(crate) enum Request {
     Peers,
     /// How to join its network.
     Join,
-    /// The same, and then the connection carries the DHT requests of the command with this id (`proxy.rs`).
+    /// Like `Join`; the connection then carries the DHT requests of the command with this id (`proxy.rs`).
     Proxy([u8; 32]),
     /// The pinned files.
     Pinned,

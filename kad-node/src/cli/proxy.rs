@@ -1,11 +1,11 @@
 //! The transport of a command that uses a running node: the node sends its requests.
 //!
 //! ```text
-//!   command: lookups, files, keys ─► Proxy ─► control socket ─► Node::forward ─► QUIC
+//!   command: lookups, files, keys ─► Proxy ─► control socket ─► Node::proxy_request ─► QUIC
 //! ```
 //!
-//! The command opens no port and does not join. It shares the connections and the uplink of the node, and starts each
-//! lookup at the node's routing table. Secrets and paths of files stay in the command.
+//! The command opens no port: it shares the connections and the uplink of the node. Secrets and paths of files stay in
+//! the command.
 //!
 //! A message is the length of its header (4 bytes), the header in JSON, the length of its frame (4 bytes), and the frame.
 
@@ -20,7 +20,7 @@ use bytes::{BufMut as _, Bytes};
 use kad_core::{Contact, Failure, NodeId};
 use kad_net::quic::QuicAddress;
 use kad_net::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportStats, WireAddress as _};
-use kad_node::{ForwardError, Node};
+use kad_node::{Node, ProxyError};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
 /// Requests of one command in flight, and messages that wait to be written. Full: a further request fails.
-const MAX_FORWARDED: usize = 1024;
+const MAX_PROXIED: usize = 1024;
 
 /// Failures by their number in a header.
 const FAILURES: [Failure; 5] = [
@@ -39,7 +39,7 @@ const FAILURES: [Failure; 5] = [
     Failure::Malformed,
 ];
 
-/// The first two go to the node, the others to the command.
+/// `Request` and `Cancel` go to the node, the others to the command.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 enum Header {
     Request { to: [u8; 32], at: Vec<SocketAddr> },
@@ -67,7 +67,7 @@ impl Message {
         }
     }
 
-    fn of_outcome(number: u64, outcome: Result<Answer, ForwardError>) -> Self {
+    fn of_outcome(number: u64, outcome: Result<Answer, ProxyError>) -> Self {
         match outcome {
             Ok(Answer { frame, warm, took }) => {
                 let header = Header::Answer { warm, took };
@@ -77,7 +77,7 @@ impl Message {
                     frame,
                 }
             }
-            Err(ForwardError { failure, reason }) => {
+            Err(ProxyError { failure, reason }) => {
                 let failure = FAILURES.iter().position(|known| *known == failure).unwrap_or(0);
                 Self::without_frame(number, Header::Failed { failure, reason })
             }
@@ -142,9 +142,9 @@ async fn exchange(
     }
 }
 
-/// Forwards the requests of the command with the id `from` until it ends, and cancels those that are left.
+/// Sends the requests of the command with the id `from` until it ends, and cancels those that are left.
 pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
-    let (answers, outgoing) = mpsc::channel(MAX_FORWARDED);
+    let (answers, outgoing) = mpsc::channel(MAX_PROXIED);
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
     let received = |Message {
                         number,
@@ -160,8 +160,8 @@ pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
             running.remove(&number).inspect(AbortHandle::abort);
             return;
         };
-        let Some(address) = QuicAddress::new(&at).filter(|_| running.len() < MAX_FORWARDED) else {
-            let refusal = ForwardError::local("too many requests, or no usable address");
+        let Some(address) = QuicAddress::new(&at).filter(|_| running.len() < MAX_PROXIED) else {
+            let refusal = ProxyError::local("too many requests, or no usable address");
             // If the queue is full too, the request times out.
             let _ = answers.try_send(Message::of_outcome(number, Err(refusal)));
             return;
@@ -171,7 +171,7 @@ pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
             let progress =
                 |sent| drop(answers.try_send(Message::without_frame(number, Header::Progress { sent })));
             let to = Contact::new(NodeId::from_bytes(to), address);
-            let outcome = node.forward(from, &to, frame, &progress).await;
+            let outcome = node.proxy_request(from, &to, frame, &progress).await;
             // The command may have ended.
             let _ = answers.send(Message::of_outcome(number, outcome)).await;
             number
@@ -191,7 +191,7 @@ impl InFlight {
     }
 }
 
-/// The end of the command.
+/// The transport of a command.
 pub(crate) struct Proxy {
     local: Contact<QuicAddress>,
     requests: mpsc::Sender<Message>,
@@ -202,7 +202,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Also returns a task that ends when the node closes the connection.
     pub(crate) fn start(id: NodeId, stream: UnixStream) -> (Self, JoinHandle<()>) {
-        let (requests, outgoing) = mpsc::channel(MAX_FORWARDED);
+        let (requests, outgoing) = mpsc::channel(MAX_PROXIED);
         let in_flight = Arc::<InFlight>::default();
         let proxy = Self {
             local: Contact::new(id, SocketAddr::from(([127, 0, 0, 1], 0)).into()),
@@ -248,18 +248,18 @@ impl Reply for NoReply {
 impl Transport for Proxy {
     type Address = QuicAddress;
     type Reply = NoReply;
-    type Error = ForwardError;
+    type Error = ProxyError;
 
     fn local(&self) -> Contact<QuicAddress> {
         self.local.clone()
     }
 
     /// A command has no use for it: the node names its first contacts with their ids.
-    async fn identify(&self, _: &QuicAddress) -> Result<Contact<QuicAddress>, ForwardError> {
-        Err(ForwardError::local("a running node forwards only requests"))
+    async fn identify(&self, _: &QuicAddress) -> Result<Contact<QuicAddress>, ProxyError> {
+        Err(ProxyError::local("a running node sends only requests"))
     }
 
-    async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, ForwardError> {
+    async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, ProxyError> {
         self.request_reporting(to, frame, &|_| ()).await
     }
 
@@ -268,7 +268,7 @@ impl Transport for Proxy {
         to: &Contact<QuicAddress>,
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
-    ) -> Result<Answer, ForwardError> {
+    ) -> Result<Answer, ProxyError> {
         let (number, (sender, mut updates)) =
             (self.next.fetch_add(1, Ordering::Relaxed), watch::channel(None));
         self.in_flight.lock().insert(number, sender);
@@ -299,12 +299,12 @@ impl Transport for Proxy {
                 Header::Answer { warm, took } => return Ok(Answer { frame, warm, took }),
                 Header::Failed { failure, reason } => {
                     let failure = FAILURES.get(failure).copied().unwrap_or(Failure::Local);
-                    return Err(ForwardError { failure, reason });
+                    return Err(ProxyError { failure, reason });
                 }
                 Header::Request { .. } | Header::Cancel => break,
             }
         }
-        Err(ForwardError::local("the running node has stopped"))
+        Err(ProxyError::local("the running node has stopped"))
     }
 
     async fn accept(&self) -> Option<Inbound<QuicAddress, NoReply>> {

@@ -15,17 +15,17 @@ use crate::error::NodeError;
 /// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a forwarded request has no answer.
+/// Why a request of [`Node::proxy_request`] has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
-pub struct ForwardError {
-    /// What it says about the peer.
+pub struct ProxyError {
+    /// The kind of failure.
     pub failure: Failure,
     /// The error of the transport or of the codec.
     pub reason: String,
 }
 
-impl ForwardError {
+impl ProxyError {
     /// A failure that says nothing about the peer.
     #[must_use]
     pub fn local(reason: impl ToString) -> Self {
@@ -36,7 +36,7 @@ impl ForwardError {
     }
 }
 
-impl TransportError for ForwardError {
+impl TransportError for ProxyError {
     fn failure(&self) -> Failure {
         self.failure
     }
@@ -47,20 +47,20 @@ impl<A: WireAddress> Node<A> {
     /// its port, its connections and its uplink. The arguments are those of
     /// [`Transport::request_reporting`](kad_net::Transport::request_reporting), and there is no timeout.
     ///
-    /// Peers take the request for one of this node, and never name this node in their answers. So the client needs it as
+    /// Peers see this node as the sender, and never name it in their answers. So the client needs it as
     /// a contact: a request to this node is answered here, as one of the client with the id `from`.
     ///
     /// # Errors
     /// If `frame` is no request of this network, or the transport fails.
-    pub async fn forward(
+    pub async fn proxy_request(
         &self,
         from: NodeId,
         to: &Contact<A>,
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
-    ) -> Result<Answer, ForwardError> {
+    ) -> Result<Answer, ProxyError> {
         let decoded = self.codec().decode_request(unix_now(), frame);
-        let request = decoded.map_err(ForwardError::local)?.request;
+        let request = decoded.map_err(ProxyError::local)?.request;
         match to.id == self.id() {
             true => self.answer(from, request).await,
             false => self.send(to, &request, progress).await,
@@ -98,30 +98,26 @@ impl<A: WireAddress> Node<A> {
         to: &Contact<A>,
         request: &Request,
         progress: &(dyn Fn(bool) + Sync),
-    ) -> Result<Answer, ForwardError> {
+    ) -> Result<Answer, ProxyError> {
         let frame = self.codec().encode_request(unix_now(), self.is_client(), request);
-        (self.inner.transport.request)(to, frame.map_err(ForwardError::local)?, progress).await
+        (self.inner.transport.request)(to, frame.map_err(ProxyError::local)?, progress).await
     }
 
     /// Answers a request of a client on this machine.
-    async fn answer(&self, from: NodeId, request: Request) -> Result<Answer, ForwardError> {
+    async fn answer(&self, from: NodeId, request: Request) -> Result<Answer, ProxyError> {
         let (began, (answer, response)) = (Instant::now(), oneshot::channel());
         let serve = DriverCommand::Serve {
             from: Contact::new(from, self.local().address.clone()),
             request: self.inner.policy.of_request(request),
             answer,
         };
-        self.inner
-            .engine
-            .order(serve)
-            .await
-            .map_err(ForwardError::local)?;
+        self.inner.engine.order(serve).await.map_err(ProxyError::local)?;
         let response = response
             .await
-            .map_err(|_| ForwardError::local(NodeError::Stopped))?;
+            .map_err(|_| ProxyError::local(NodeError::Stopped))?;
         let frame = self.codec().encode_response(unix_now(), &response);
         Ok(Answer {
-            frame: frame.map_err(ForwardError::local)?,
+            frame: frame.map_err(ProxyError::local)?,
             warm: true,
             took: began.elapsed(),
         })

@@ -28,8 +28,8 @@ const MAX_REQUEST: u64 = 512 << 10;
 /// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Commands whose requests this node forwards at a time. Full: a further one fails.
-const MAX_COMMANDS: usize = 128;
+/// Commands whose requests this node sends at a time. Full: a further one fails.
+const MAX_PROXIES: usize = 128;
 
 /// What commands can ask of a running node.
 pub(super) struct Control {
@@ -76,8 +76,8 @@ impl Control {
         while proxies.try_join_next().is_some() {}
         let mut command = None;
         let answer = match serde_json::from_slice(&line) {
-            Ok(Request::Proxy(_)) if proxies.len() >= MAX_COMMANDS => Err(Failure::usage(format!(
-                "{MAX_COMMANDS} commands use the running node; try again later, or give --bootstrap"
+            Ok(Request::Proxy(_)) if proxies.len() >= MAX_PROXIES => Err(Failure::usage(format!(
+                "{MAX_PROXIES} commands use the running node; try again later, or give --bootstrap"
             ))),
             Ok(request @ Request::Proxy(id)) => {
                 command = Some(NodeId::from_bytes(id));
