@@ -129,7 +129,7 @@ async fn many_files_stored_through_a_running_node_reach_the_nodes_nearest_to_the
         nodes.push(node);
     }
     let mut put = kad_node();
-    put.args(["put", "--data", path(&data)]);
+    put.args(["put", "--quiet", "--data", path(&data)]);
     for number in 0..40 {
         let file = dir.path().join(number.to_string());
         fs::write(&file, noise(number, 100)).unwrap();
