@@ -11,7 +11,7 @@ use kad_node::{Key, Mdns, Node, Peer, RoleChoice};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use crate::process::{Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text};
+use crate::process::{Daemon, finish, kad_node, noise, outcome, path, run, run_with_input, text, until};
 
 #[test]
 fn a_running_node_reports_its_health_and_its_peers() {
@@ -78,6 +78,12 @@ fn commands_use_a_running_node_in_either_role() {
         );
         assert!(elsewhere.failure(2).contains("belongs to the network mine"));
     }
+    let alone = dir.path().join("alone");
+    let _alone = Daemon::start(&["--role", "client", "--no-mdns", "--data", path(&alone)]);
+    until("the node without peers is named", || {
+        let got = run(&["get", &"ab".repeat(32), "--data", path(&alone)]);
+        got.status.code() == Some(2) && got.stderr.contains("reaches no peer; 'kad-node status --data")
+    });
     let none = run(&["get", &"ab".repeat(32), "--data", path(dir.path())]).failure(1);
     assert!(none.contains("no node runs with"), "{none}");
 }

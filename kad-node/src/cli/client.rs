@@ -80,7 +80,7 @@ async fn through_running_node(args: &ClientArgs, data: &Path) -> Result<Client, 
     // The regions of bulk writes and the Sybil defence need the size of the network, which this lookup estimates.
     if !has_contact || node.closest(node.id().to_key()).await.is_err() {
         return Err(Failure::usage(format!(
-            "the node that runs with {shown} reaches no peer; 'kad-node status' says why"
+            "the node that runs with {shown} reaches no peer; 'kad-node status --data {shown}' says why"
         )));
     }
     let stopped = Failure::negative(format!(

@@ -79,6 +79,7 @@ impl<A: WireAddress> Node<A> {
     /// of them, in no particular order, once all of its holders have answered; it must not block. A failure does not
     /// stop the others.
     ///
+    /// A node that has just started first waits until it has [`joined`](Self::joined).
     /// At most 16,384 values or 32 MiB are taken from the iterator at once. [`PutOptions::settle`] has no effect: all
     /// holders are always awaited. The effort of each value is that of the whole query that stored it.
     ///
