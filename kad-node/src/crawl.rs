@@ -96,7 +96,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.crawl_until(options, std::future::pending(), |_| {}).await
     }
 
-    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `watch` is called after
+    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `progress` is called after
     /// each request.
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         &self,
         options: CrawlOptions,
         stop: impl Future<Output = ()> + Send,
-        watch: impl FnMut(CrawlProgress) + Send,
+        progress: impl FnMut(CrawlProgress) + Send,
     ) -> Result<Crawl, NodeError> {
         let started = Instant::now();
         let contacts = self.contacts().await?;
@@ -121,7 +121,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let stopped = tokio::select! {
             biased;
             () = stop => true,
-            ended = follow(&mut crawler, options.parallel, ask, watch) => {
+            ended = follow(&mut crawler, options.parallel, ask, progress) => {
                 ended?;
                 false
             }
@@ -136,23 +136,20 @@ pub(crate) async fn follow<A, Asking>(
     crawler: &mut Crawler<A>,
     parallel: usize,
     mut ask: impl FnMut(Contact<A>, Key) -> Asking,
-    mut watch: impl FnMut(CrawlProgress),
+    mut progress: impl FnMut(CrawlProgress),
 ) -> Result<(), NodeError>
 where
     A: Clone + PartialEq,
     Asking: Future<Output = Result<PeerContacts<A>, NodeError>>,
 {
     let parallel = parallel.clamp(1, MAX_PARALLEL);
-    let mut ask = |question: crawler::Question<A>| {
-        let asking = ask(question.0.contact.clone(), question.0.target());
-        async move { (question, asking.await) }
-    };
     let mut asking = FuturesUnordered::new();
     loop {
         while asking.len() < parallel
             && let Some(question) = crawler.next()
         {
-            asking.push(ask(question));
+            let request = ask(question.contact.clone(), question.target());
+            asking.push(async move { (question, request.await) });
         }
         let Some((question, ended)) = asking.next().await else {
             return Ok(());
@@ -162,6 +159,6 @@ where
             Err(NodeError::Query(why)) => crawler.on_failed(question, why),
             Err(stopped) => return Err(stopped),
         }
-        watch(crawler.progress());
+        progress(crawler.progress());
     }
 }

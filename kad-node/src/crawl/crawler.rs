@@ -1,7 +1,7 @@
 //! Chooses the next request of a crawl. It sends nothing itself, and is notified of each result.
 //!
 //! ```text
-//!   initial contacts ──► queue ──► an interview: several requests to a node ──► answer: new contacts for the queue
+//!   initial contacts ──► queue ──► a table dump: several requests to a node ──► answer: new contacts for the queue
 //!                          ▲             │ no answer: a second request after all others,
 //!                          │             │   then another address, if one is known
 //!                          └─────────────┘ not sent: after the end of another request
@@ -74,14 +74,13 @@ impl<A> Heard<A> {
     }
 
     fn pending(&mut self) -> &mut Pending<A> {
-        let none = || {
+        self.pending.get_or_insert_with(|| {
             Box::new(Pending {
                 others: Vec::new(),
                 mentions: Mentions::new(),
                 namer: Namer::Trusted,
             })
-        };
-        self.pending.get_or_insert_with(none)
+        })
     }
 }
 
@@ -98,10 +97,11 @@ pub(super) enum State {
     Dead,
 }
 
-/// A request to send, which is passed back with its result.
-#[derive(Debug)]
-#[must_use]
-pub(crate) struct Question<A>(pub(crate) TableDump<A>);
+impl State {
+    pub(super) const fn is_alive(self) -> bool {
+        matches!(self, Self::Answered | Self::Refused)
+    }
+}
 
 /// A running crawl. All queues contain known nodes, so [`max_nodes`](Self::new) limits them.
 #[derive(Debug)]
@@ -111,11 +111,11 @@ pub(crate) struct Crawler<A> {
     pub(super) nodes: HashMap<NodeId, Heard<A>>,
     /// Nodes that were not asked yet.
     queue: VecDeque<Contact<A>>,
-    /// Interviews to continue, at most one for each parallel request.
+    /// Dumps to continue, at most one for each parallel request.
     open: VecDeque<TableDump<A>>,
-    /// Interviews to repeat a request in, after all others.
+    /// Dumps whose request is repeated after all others.
     again: VecDeque<TableDump<A>>,
-    /// Interviews whose request could not be sent.
+    /// Dumps whose request could not be sent.
     postponed: VecDeque<TableDump<A>>,
     /// By the node that was the first to name the contacts.
     accounts: HashMap<NodeId, Account>,
@@ -153,8 +153,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
         crawler
     }
 
-    /// The next request; `None` if there is none until another one ends. The crawl is complete if none is in flight.
-    pub(crate) fn next(&mut self) -> Option<Question<A>> {
+    /// The table dump whose request is next, to be passed back with the result. `None` if there is none until another
+    /// request ends. The crawl is complete if none is in flight.
+    pub(crate) fn next(&mut self) -> Option<TableDump<A>> {
         let mut next = self.open.pop_front();
         next = next.or_else(|| self.next_credible().map(TableDump::new));
         next = next.or_else(|| self.again.pop_front());
@@ -165,7 +166,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
             }
         }
         self.in_flight += usize::from(next.is_some());
-        next.map(Question)
+        next
     }
 
     /// The next node that was not asked yet, without those that only a malicious node has named.
@@ -174,10 +175,8 @@ impl<A: Clone + PartialEq> Crawler<A> {
             if !self.is_named_by_liar(contact.id) {
                 return Some(contact);
             }
-            if let Some(pending) = self
-                .nodes
-                .get_mut(&contact.id)
-                .and_then(|node| node.pending.as_mut())
+            if let Some(node) = self.nodes.get_mut(&contact.id)
+                && let Some(pending) = &mut node.pending
                 && let Namer::One(liar) = pending.namer
             {
                 pending.namer = Namer::Liar(liar);
@@ -199,36 +198,37 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Handles an answer.
-    pub(crate) fn on_contacts(&mut self, question: Question<A>, closer: Vec<Contact<A>>, took: Duration) {
-        let Question(mut interview) = question;
-        self.ended();
+    pub(crate) fn on_contacts(
+        &mut self,
+        mut interview: TableDump<A>,
+        closer: Vec<Contact<A>>,
+        took: Duration,
+    ) {
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.requests += 1;
         let id = interview.contact.id;
         self.settle(id, State::Answered);
         if let Some(node) = self.nodes.get_mut(&id) {
             node.address = interview.contact.address.clone();
-            node.fastest = node
-                .fastest
-                .min(u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1));
+            let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1);
+            node.fastest = node.fastest.min(micros);
         }
-        let news = interview.on_contacts(closer);
-        for (bucket, contact) in news.contacts {
+        for (bucket, contact) in interview.on_contacts(closer) {
             // Honest nodes leave out the requesting node, so do not count it for the others.
             if contact.id != self.own {
                 self.weigh(bucket, contact, id);
             }
         }
         interview.alone = false;
-        if !news.complete {
+        if !interview.is_complete {
             self.open.push_back(interview);
         }
         self.release();
     }
 
     /// Handles a failed request.
-    pub(crate) fn on_failed(&mut self, question: Question<A>, why: QueryError) {
-        let Question(mut interview) = question;
-        self.ended();
+    pub(crate) fn on_failed(&mut self, mut interview: TableDump<A>, why: QueryError) {
+        self.in_flight = self.in_flight.saturating_sub(1);
         let id = interview.contact.id;
         match why {
             QueryError::Refused => {
@@ -271,14 +271,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
         }
     }
 
-    fn ended(&mut self) {
-        self.in_flight = self.in_flight.saturating_sub(1);
-    }
-
     /// Retries one request that could not be sent.
     fn release(&mut self) {
-        let waiting = self.postponed.pop_front();
-        self.open.extend(waiting);
+        self.open.extend(self.postponed.pop_front());
     }
 
     /// Handles a contact that a node has in this bucket.
@@ -288,7 +283,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
         let is_new = !self.nodes.contains_key(&id);
         self.hear(contact.clone());
         let Some(node) = self.nodes.get_mut(&id) else {
-            return; // Left out.
+            return; // Beyond `max_nodes`.
         };
         match node.state {
             State::Unknown => {
@@ -304,8 +299,7 @@ impl<A: Clone + PartialEq> Crawler<A> {
                     _ => {}
                 }
             }
-            State::Answered | State::Refused => self.tally.count(bucket, true, 1),
-            State::Dead => self.tally.count(bucket, false, 1),
+            state => self.tally.count(bucket, state.is_alive(), 1),
         }
     }
 
@@ -331,10 +325,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
             self.queue.push_back(contact);
             return;
         };
-        let alive = matches!(node.state, State::Answered | State::Refused);
         let others = node.pending.as_ref().map_or(&[][..], |pending| &pending.others);
         let known = node.address == contact.address || others.contains(&contact.address);
-        if alive || known || usize::from(node.addresses) >= MAX_ADDRESSES {
+        if node.state.is_alive() || known || usize::from(node.addresses) >= MAX_ADDRESSES {
             return;
         }
         node.addresses += 1;
@@ -350,12 +343,9 @@ impl<A: Clone + PartialEq> Crawler<A> {
 
     /// Tries another address of a node that does not answer, or marks it as dead.
     fn give_up(&mut self, contact: Contact<A>) {
-        let Some(node) = self.nodes.get_mut(&contact.id) else {
+        let Some(node) = self.unconfirmed(contact.id) else {
             return;
         };
-        if matches!(node.state, State::Answered | State::Refused) {
-            return; // It has answered an earlier request.
-        }
         match node.pending.as_mut().and_then(|pending| pending.others.pop()) {
             Some(address) => {
                 node.address = address.clone();
@@ -365,23 +355,21 @@ impl<A: Clone + PartialEq> Crawler<A> {
         }
     }
 
+    /// Sets the state of a node, unless it has answered before. A dead node may answer at another address.
     fn settle(&mut self, id: NodeId, state: State) {
-        let Some(node) = self.nodes.get_mut(&id) else {
-            return;
-        };
-        let alive = state != State::Dead;
-        match node.state {
-            State::Answered | State::Refused => return,
-            State::Unknown => self.settled += 1,
-            // It answers at another address.
-            State::Dead => {}
-        }
-        node.state = state;
-        if let Some(pending) = node.pending.take() {
-            if let (Namer::One(namer), true) = (pending.namer, alive) {
+        let Some(node) = self.unconfirmed(id) else { return };
+        let (before, pending) = (std::mem::replace(&mut node.state, state), node.pending.take());
+        self.settled += usize::from(before == State::Unknown);
+        if let Some(pending) = pending {
+            if let (Namer::One(namer), true) = (pending.namer, state.is_alive()) {
                 self.accounts.entry(namer).or_default().answered += 1;
             }
-            self.tally.settle(pending.mentions, alive);
+            self.tally.settle(pending.mentions, state.is_alive());
         }
+    }
+
+    /// A known node that has not answered any request.
+    fn unconfirmed(&mut self, id: NodeId) -> Option<&mut Heard<A>> {
+        self.nodes.get_mut(&id).filter(|node| !node.state.is_alive())
     }
 }

@@ -191,23 +191,21 @@ impl<A: WireAddress> TableCrawler<A> {
             let (engine, mut next) = (&self.engine, started);
             let ask = |contact, target| {
                 // Each request starts one pause after the one before.
-                let turn = next.max(Instant::now());
-                next = turn + pause;
+                let start = next.max(Instant::now());
+                next = start + pause;
                 async move {
-                    sleep_until(turn).await;
-                    engine
-                        .ask(Command::Ask { contact, target })
-                        .await
-                        .map(PeerContacts::of)
+                    sleep_until(start).await;
+                    let answer = engine.ask(Command::Ask { contact, target }).await?;
+                    Ok(PeerContacts::of(answer))
                 }
             };
             let bound = self.full.contacts.saturating_mul(HEARD_PER_CONTACT);
-            let mut crawl_interval = Crawler::new(self.own, bound, contacts);
+            let mut crawler = Crawler::new(self.own, bound, contacts);
             let parallel = self.full.parallel.clamp(1, MAX_PARALLEL);
-            if follow(&mut crawl_interval, parallel, ask, |_| {}).await.is_err() {
+            if follow(&mut crawler, parallel, ask, |_| {}).await.is_err() {
                 return;
             }
-            let found = crawl_interval.report(true, false, started.elapsed());
+            let found = crawler.report(true, false, started.elapsed());
             tracing::debug!(
                 reachable = found.reachable,
                 dead = found.dead,
@@ -224,11 +222,11 @@ impl<A: WireAddress> TableCrawler<A> {
 
 /// The pause between two requests, so that a crawl as long as the last one takes nine tenths of the interval.
 fn pause(crawl_interval: Duration, last: u64) -> Duration {
-    let spread = match u32::try_from(last) {
+    let even = match u32::try_from(last) {
         Ok(0) | Err(_) => Duration::ZERO,
         Ok(requests) => crawl_interval * 9 / 10 / requests,
     };
-    spread.max(SHORTEST_PAUSE)
+    even.max(SHORTEST_PAUSE)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kad_core::AddressGroups;
 use kad_net::WireAddress;
 
-use super::crawler::{Crawler, State};
+use super::crawler::{Crawler, Heard, State};
 use super::tally::Counted;
 
 /// The number of address groups that are listed, largest first.
@@ -104,8 +104,8 @@ impl Latency {
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let rank = (share * self.sorted.len() as f64).ceil() as usize;
-        let place = rank.clamp(1, self.sorted.len().max(1)) - 1;
-        let micros = self.sorted.get(place)?;
+        let index = rank.clamp(1, self.sorted.len().max(1)) - 1;
+        let micros = self.sorted.get(index)?;
         Some(Duration::from_micros(u64::from(*micros)))
     }
 
@@ -172,7 +172,7 @@ impl GroupSizes {
         let distinct = groups.len();
         let named = groups.map(|(ip, nodes)| (prefix(ip, v4, v6), nodes));
         let mut largest: Vec<(String, usize)> = named.collect();
-        largest.sort_unstable_by(|(a, many), (b, more)| more.cmp(many).then_with(|| a.cmp(b)));
+        largest.sort_unstable_by(|(a, a_nodes), (b, b_nodes)| b_nodes.cmp(a_nodes).then_with(|| a.cmp(b)));
         largest.truncate(MAX_GROUPS);
         Self { distinct, largest }
     }
@@ -193,14 +193,13 @@ fn prefix(ip: IpAddr, v4: u32, v6: u32) -> String {
 }
 
 impl<A: WireAddress> Crawler<A> {
-    /// The result so far. `member` says whether the crawling node is a server.
-    pub(crate) fn report(&self, member: bool, stopped: bool, took: Duration) -> Crawl {
+    /// The result so far. `is_server` is the mode of the crawling node.
+    pub(crate) fn report(&self, is_server: bool, stopped: bool, took: Duration) -> Crawl {
         let count = |state| self.nodes.values().filter(|node| node.state == state).count();
         let (answered, refused) = (count(State::Answered), count(State::Refused));
         let reachable = answered + refused;
-        let there = |state| matches!(state, State::Answered | State::Refused);
-        let places = self.nodes.values().filter(|node| there(node.state));
-        let ips = places.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
+        let alive = self.nodes.values().filter(|node| node.state.is_alive());
+        let ips = alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
         let census = |(bucket, Counted { named, alive, dead })| BucketCensus {
             bucket,
             contacts: named as f64 / answered.max(1) as f64,
@@ -208,7 +207,7 @@ impl<A: WireAddress> Crawler<A> {
             dead,
         };
         Crawl {
-            size: reachable + usize::from(member),
+            size: reachable + usize::from(is_server),
             heard: self.nodes.len(),
             reachable,
             refused,
@@ -219,7 +218,7 @@ impl<A: WireAddress> Crawler<A> {
             requests: self.requests,
             unanswered: self.unanswered,
             took,
-            latency: Latency::new(self.nodes.values().filter_map(super::crawler::Heard::fastest)),
+            latency: Latency::new(self.nodes.values().filter_map(Heard::fastest)),
             groups: Groups::new(ips),
             buckets: self.tally.buckets().map(census).collect(),
         }

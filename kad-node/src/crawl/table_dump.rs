@@ -15,6 +15,7 @@ pub(crate) const MAX_QUESTIONS: u32 = 40;
 
 /// The known part of the routing table of one node.
 #[derive(Debug)]
+#[must_use]
 pub(crate) struct TableDump<A> {
     pub(crate) contact: Contact<A>,
     /// The bucket for the next request.
@@ -25,15 +26,8 @@ pub(crate) struct TableDump<A> {
     pub(super) unanswered: u8,
     /// Whether no other request is left, so a request that cannot be sent now is dropped.
     pub(super) alone: bool,
-}
-
-/// The new information in an answer.
-#[derive(Debug)]
-pub(crate) struct News<A> {
-    /// Contacts that were in no earlier answer of this node, each with its bucket in the node's table.
-    pub(crate) contacts: Vec<(u8, Contact<A>)>,
     /// Whether no further request is needed.
-    pub(crate) complete: bool,
+    pub(super) is_complete: bool,
 }
 
 impl<A> TableDump<A> {
@@ -44,6 +38,7 @@ impl<A> TableDump<A> {
             named: BTreeSet::new(),
             unanswered: 0,
             alone: false,
+            is_complete: false,
         }
     }
 
@@ -54,25 +49,26 @@ impl<A> TableDump<A> {
         Key::from_limbs(limbs)
     }
 
-    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. The node itself does not count.
-    pub(crate) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> News<A> {
+    /// Handles an answer with at most [`MAX_CLOSER`](kad_core::MAX_CLOSER) contacts. Returns those that were in no
+    /// earlier answer, each with its bucket in the node's table.
+    pub(crate) fn on_contacts(&mut self, closer: Vec<Contact<A>>) -> Vec<(u8, Contact<A>)> {
         self.unanswered = 0;
         // An empty answer means that the routing table is empty.
-        let mut complete = closer.is_empty();
+        self.is_complete = closer.is_empty();
         let mut contacts = Vec::new();
         for contact in closer {
             let shared = contact.id.distance(self.contact.id.to_key()).leading_zeros();
             let Ok(bucket) = u8::try_from(shared) else {
                 continue; // It shares all bits: the node itself.
             };
-            complete |= shared < self.bucket;
+            self.is_complete |= shared < self.bucket;
             if self.named.insert(contact.id) {
                 contacts.push((bucket, contact));
             }
         }
         self.bucket += 1;
-        complete |= self.bucket >= MAX_QUESTIONS;
-        News { contacts, complete }
+        self.is_complete |= self.bucket >= MAX_QUESTIONS;
+        contacts
     }
 }
 
@@ -92,16 +88,16 @@ mod tests {
         for questions in 1.. {
             let closest = table.closest(interview.target(), k, &mut scratch);
             let news = interview.on_contacts(closest.map(|entry| *entry.contact).collect());
-            for (bucket, contact) in news.contacts {
+            for (bucket, contact) in news {
                 let shared = contact.id.distance(table.local().to_key()).leading_zeros();
                 assert_eq!(u32::from(bucket), shared);
                 assert!(named.insert(contact.id), "named twice");
             }
-            if news.complete {
+            if interview.is_complete {
                 return (named, questions);
             }
         }
-        unreachable!("questions are numbered without end");
+        unreachable!("the range has no end");
     }
 
     proptest! {
@@ -124,19 +120,19 @@ mod tests {
             let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
             let (named, questions) = interviewed(&table, k);
             prop_assert_eq!(named, all);
-            prop_assert!(questions <= buckets + 1, "{} questions for {} buckets", questions, buckets);
+            prop_assert!(questions <= buckets + 1, "{} requests for {} buckets", questions, buckets);
         }
 
         #[test]
-        fn whatever_is_answered_an_interview_ends(answers in prop::collection::vec(any::<[u8; 32]>(), 50..60)) {
+        fn a_dump_ends_whatever_the_answers(answers in prop::collection::vec(any::<[u8; 32]>(), 50..60)) {
             let mut interview = TableDump::new(Contact::new(NodeId::default(), 0));
             let mut answers = answers.into_iter();
             for question in 1..=MAX_QUESTIONS {
-                // A new id in every answer, as near as the liar likes.
-                let mut id = answers.next().expect("more answers than questions");
+                // A new id in every answer, as near as a malicious node chooses.
+                let mut id = answers.next().expect("more answers than requests");
                 id[..5].fill(0);
-                let news = interview.on_contacts(vec![Contact::new(NodeId::from_bytes(id), 1)]);
-                prop_assert_eq!(news.complete, question == MAX_QUESTIONS);
+                interview.on_contacts(vec![Contact::new(NodeId::from_bytes(id), 1)]);
+                prop_assert_eq!(interview.is_complete, question == MAX_QUESTIONS);
             }
         }
     }
@@ -144,9 +140,9 @@ mod tests {
     #[test]
     fn a_node_that_returns_no_contacts_is_asked_once_and_its_own_id_is_ignored() {
         let itself = Contact::new(NodeId::from_bytes([7; 32]), 1);
-        let news = TableDump::new(itself).on_contacts(Vec::new());
-        assert!(news.complete && news.contacts.is_empty());
-        let news = TableDump::new(itself).on_contacts(vec![itself; 32]);
-        assert!(!news.complete && news.contacts.is_empty());
+        let mut dump = TableDump::new(itself);
+        assert!(dump.on_contacts(Vec::new()).is_empty() && dump.is_complete);
+        let mut dump = TableDump::new(itself);
+        assert!(dump.on_contacts(vec![itself; 32]).is_empty() && !dump.is_complete);
     }
 }

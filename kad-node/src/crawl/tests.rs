@@ -7,8 +7,8 @@ use kad_core::table::{ClosestScratch, RoutingTable, TableConfig};
 use kad_core::{Contact, Instant, NodeId, QueryError};
 use proptest::prelude::*;
 
-use super::crawler::{Crawler, Question, State};
-use super::table_dump::MAX_QUESTIONS;
+use super::crawler::{Crawler, State};
+use super::table_dump::{MAX_QUESTIONS, TableDump};
 
 /// A random number generator (SplitMix64) that depends only on its seed.
 struct Dice(u64);
@@ -69,10 +69,10 @@ impl World {
     }
 
     /// The answer of a node, without the crawling node.
-    fn closer(&self, question: &Question<u32>) -> Vec<Contact<u32>> {
+    fn closer(&self, question: &TableDump<u32>) -> Vec<Contact<u32>> {
         let mut scratch = ClosestScratch::default();
-        let table = &self.tables[question.0.contact.address as usize];
-        let closest = table.closest(question.0.target(), self.k + 1, &mut scratch);
+        let table = &self.tables[question.contact.address as usize];
+        let closest = table.closest(question.target(), self.k + 1, &mut scratch);
         let others = closest.filter(|entry| entry.contact.address != 0);
         others.take(self.k).map(|entry| *entry.contact).collect()
     }
@@ -89,8 +89,8 @@ impl World {
             if flying.is_empty() {
                 return;
             }
-            let question: Question<u32> = flying.swap_remove(self.dice.below(flying.len()));
-            match self.dead.contains(&question.0.contact.address) {
+            let question: TableDump<u32> = flying.swap_remove(self.dice.below(flying.len()));
+            match self.dead.contains(&question.contact.address) {
                 true => walk.on_failed(question, QueryError::Unanswered),
                 false => {
                     let closer = self.closer(&question);
@@ -205,7 +205,7 @@ fn a_node_is_dead_after_two_lost_requests_but_not_after_a_refusal() {
     walk.on_failed(two, QueryError::Refused);
     assert_eq!(state(&walk, 2), State::Refused);
     let again = walk.next().unwrap();
-    assert_eq!(again.0.contact, contact(1, 1));
+    assert_eq!(again.contact, contact(1, 1));
     walk.on_contacts(again, Vec::new(), Duration::from_millis(1));
     assert_eq!(state(&walk, 1), State::Answered);
     assert!(walk.next().is_none());
@@ -218,7 +218,7 @@ fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
     walk.on_contacts(question, vec![contact(1 << 63, 1)], Duration::from_millis(1));
     let (next, new) = (walk.next().unwrap(), walk.next().unwrap());
     assert_eq!(
-        (next.0.contact.address, new.0.contact.id),
+        (next.contact.address, new.contact.id),
         (1, contact(1 << 63, 1).id)
     );
     walk.on_contacts(new, Vec::new(), Duration::from_millis(1));
@@ -239,8 +239,8 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let mut tellers: Vec<_> = (0..10).map(|n| contact(10 + n, 10 + n as u32)).collect();
     let mut tell = |walk: &mut Crawler<u32>, places: Vec<Contact<u32>>| {
         for place in places {
-            let notifier = tellers.pop().expect("one for each place");
-            let question = Question(super::table_dump::TableDump::new(notifier));
+            let notifier = tellers.pop().expect("one for each address");
+            let question = TableDump::new(notifier);
             walk.on_contacts(question, vec![place], Duration::from_millis(1));
         }
     };
@@ -249,8 +249,8 @@ fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     walk.on_failed(moved, QueryError::Unanswered);
     let mut tried = BTreeSet::new();
     while let Some(question) = walk.next() {
-        let address = question.0.contact.address;
-        if question.0.contact.id == contact(2, 0).id {
+        let address = question.contact.address;
+        if question.contact.id == contact(2, 0).id {
             tried.insert(address);
         }
         walk.on_failed(question, QueryError::Unanswered);
@@ -277,7 +277,7 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
     // There are three address groups, with two parallel requests each.
     let mut world = World::new(3, 150, 8, 0);
     let mut walk = world.walk(usize::MAX);
-    let host = |question: &Question<u32>| question.0.contact.address % 3;
+    let host = |question: &TableDump<u32>| question.contact.address % 3;
     let (mut flying, mut refused) = (Vec::new(), 0);
     loop {
         while flying.len() < 16
@@ -295,7 +295,7 @@ fn dial_limits_delay_a_crawl_but_do_not_change_its_result() {
         if flying.is_empty() {
             break;
         }
-        let question: Question<u32> = flying.swap_remove(world.dice.below(flying.len()));
+        let question: TableDump<u32> = flying.swap_remove(world.dice.below(flying.len()));
         let closer = world.closer(&question);
         walk.on_contacts(question, closer, Duration::from_millis(3));
     }
@@ -330,8 +330,8 @@ fn invented_nodes_cost_a_limited_number_of_requests() {
     let mut questions = 0;
     while let Some(question) = walk.next() {
         questions += 1;
-        let near = question.0.contact.id.to_limbs();
-        // Invent the nearest ids, so that each interview reaches its limit.
+        let near = question.contact.id.to_limbs();
+        // Invent the nearest ids, so that each dump reaches its limit.
         let lie = |dice: &mut Dice| {
             let id = NodeId::from_limbs([near[0], near[1], dice.roll(), dice.roll()]);
             Contact::new(id, dice.roll() as u32)
@@ -353,7 +353,7 @@ fn a_known_node_takes_at_most_64_bytes() {
 fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
     const LIAR: u32 = 2;
     let mut walk = walker([contact(1, 1), contact(2, LIAR)]);
-    // Each answer reaches another bucket, so the interview continues.
+    // Each answer reaches another bucket, so the dump continues.
     let made_up = |answer: u64| (0..32).map(move |n| contact((1 << 40) + 64 * answer + n, 1000));
     let real = contact((1 << 40) + 64 + 5, 3);
     let (mut flying, mut answers, mut silent) = (Vec::new(), 0, 0);
@@ -365,7 +365,7 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
         }
         let Some(question) = flying.pop() else { break };
         let took = Duration::from_millis(1);
-        match question.0.contact.address {
+        match question.contact.address {
             LIAR => {
                 answers += 1;
                 walk.on_contacts(question, made_up(answers).collect(), took);
@@ -381,6 +381,6 @@ fn a_malicious_node_causes_few_lost_requests_and_hides_no_other_node() {
         }
     }
     assert!(answers > 10, "{answers}");
-    assert!(silent <= 64, "{silent} questions");
+    assert!(silent <= 64, "{silent} requests");
     assert_eq!(walk.nodes[&real.id].state, State::Answered);
 }
