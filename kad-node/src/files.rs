@@ -31,10 +31,9 @@
 //! # }
 //! ```
 //!
-//! Nodes that have the key can read the file, and holders can read the chunks that they hold, unless the file is
-//! encrypted ([`FileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`]
-//! and never enters the network. An erasure-coded file ([`FileOptions::code`]) survives the loss of chunks. Both can be
-//! combined:
+//! Any node with the key can read a file, and holders can read their chunks, unless the file is encrypted
+//! ([`FileOptions::encrypt`]). Then readers also need the secret, which is part of the file's [`Reference`] and never
+//! enters the network. An erasure-coded file ([`FileOptions::code`]) survives the loss of chunks. Both can be combined:
 //!
 //! ```no_run
 //! # async fn example(node: kad_node::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -57,6 +56,7 @@
 
 mod chunks;
 mod code;
+mod download;
 mod encryption;
 mod error;
 mod get;
@@ -85,13 +85,9 @@ pub use self::encryption::Secret;
 pub use self::error::{GetFileError, PutFileError};
 pub use self::options::{DEFAULT_CODE, DEFAULT_COPIES, FetchOptions, FileOptions, Repair};
 pub use self::reference::{Reference, ReferenceError};
-#[cfg(test)]
-pub(crate) use self::survey::Survey;
-pub(crate) use self::survey::{Tree, indexes_below, survey};
-pub use self::tend::RepairedFile;
-use crate::node::Node;
+use crate::node::{Node, Value};
 
-/// Chunks stored or fetched at once by default. Transfers take turns on the uplink, so a slow uplink is not flooded; on
+/// Chunks stored or fetched at once by default. Transfers are queued for the uplink, so a slow one is not flooded; on
 /// a fast one the lookups of some chunks overlap with the transfers of others. Raise it for fast paths with a long
 /// round-trip time.
 pub const DEFAULT_PARALLEL: usize = 8;
@@ -102,7 +98,7 @@ pub const MAX_PARALLEL: usize = 64;
 /// Attempts for one chunk before the whole file fails, so that short outages do no harm.
 pub const ATTEMPTS: u32 = 3;
 
-/// The pause before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
+/// The delay before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
 /// has replaced them after about this time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
@@ -124,6 +120,16 @@ impl<A: WireAddress> Node<A> {
     #[must_use]
     pub fn files(&self) -> Files<'_, A> {
         Files { node: self }
+    }
+}
+
+impl<A: WireAddress> Files<'_, A> {
+    fn plan(self, parallel: usize) -> Plan {
+        Plan {
+            limits: tree::SizeLimits::of_network(self.node.rules().max_value),
+            parallel: parallel.clamp(1, MAX_PARALLEL),
+            first_pause: FIRST_PAUSE,
+        }
     }
 }
 
@@ -178,30 +184,70 @@ impl<A> StoredFile<A> {
     /// Key and secret of the file, for [`Files::get`].
     #[must_use]
     pub fn reference(&self) -> Reference {
-        let mut reference = Reference::from(self.key);
-        reference.secret.clone_from(&self.secret);
-        reference
+        let (key, secret) = (self.key, self.secret.clone());
+        Reference { key, secret }
     }
 }
 
-/// A completely fetched file.
+/// Result of getting, repairing or pinning a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FetchedFile {
-    /// Its size in bytes.
+    /// The key of the file.
+    pub key: Key,
+    /// Its size in bytes. [`Files::repair`] and [`Files::pin`] do not decrypt, so they include the padding and the
+    /// authentication tags of an encrypted file.
     pub bytes: u64,
     /// Number of data chunks, at least 1.
     pub chunks: u64,
-    /// Data chunks that were not found and were restored from parity.
-    pub restored: u64,
+    /// Number of parity chunks; 0 if the file is not erasure-coded.
+    pub parity: u64,
     /// Number of index nodes; 0 if there is a single chunk, unless it is encrypted.
     pub indexes: u64,
-    /// What was repaired; all zeros without [`FetchOptions::repair`].
+    /// Data chunks that were not found and were restored from parity.
+    pub restored: u64,
+    /// What was repaired and pinned; all zeros after a get without [`FetchOptions::repair`].
     pub repair: Repaired,
     /// When the first of the fetched records expires.
     pub expires: UnixTime,
-    /// Requests sent to other nodes, without those of failed attempts.
+    /// Requests sent to other nodes to fetch it, without those of failed attempts.
     pub rpcs: u64,
+}
+
+/// Result of [`Files::repair`] and [`Files::pin`].
+pub type RepairedFile = FetchedFile;
+
+/// During a download, this type also sums up the parts of a file.
+impl FetchedFile {
+    fn empty() -> Self {
+        Self {
+            key: Key::default(),
+            bytes: 0,
+            chunks: 0,
+            parity: 0,
+            indexes: 0,
+            restored: 0,
+            repair: Repaired::default(),
+            expires: UnixTime::from_secs(u64::MAX),
+            rpcs: 0,
+        }
+    }
+
+    fn add_lookup(&mut self, value: &Value) {
+        self.rpcs += u64::from(value.effort.requests);
+        self.expires = self.expires.min(value.expires);
+    }
+
+    fn add(&mut self, part: &Self) {
+        self.bytes += part.bytes;
+        self.chunks += part.chunks;
+        self.parity += part.parity;
+        self.indexes += part.indexes;
+        self.restored += part.restored;
+        self.repair.add(part.repair);
+        self.expires = self.expires.min(part.expires);
+        self.rpcs += part.rpcs;
+    }
 }
 
 /// Result of a repair.
@@ -212,13 +258,22 @@ pub struct Repaired {
     pub checked: u64,
     /// Records that had too few replicas and were stored again.
     pub stored: u64,
-    /// Records that this node has newly pinned; 0 unless it pins the file
-    /// ([`Files::pin`]).
+    /// Records that this node has newly pinned; 0 except for [`Files::pin`].
     pub pinned: u64,
     /// Records whose replicas could not be counted, or that could not be stored, in any attempt.
     pub failed: u64,
     /// Failed records that this node could not pin because its own records had reached their limits.
     pub no_room: u64,
+}
+
+impl Repaired {
+    fn add(&mut self, other: Self) {
+        self.checked += other.checked;
+        self.stored += other.stored;
+        self.pinned += other.pinned;
+        self.failed += other.failed;
+        self.no_room += other.no_room;
+    }
 }
 
 /// Limits and timing of one operation on a file.
@@ -227,14 +282,4 @@ struct Plan {
     limits: tree::SizeLimits,
     parallel: usize,
     first_pause: Duration,
-}
-
-impl Plan {
-    fn new(max_value: usize, parallel: usize) -> Self {
-        Self {
-            limits: tree::SizeLimits::of_network(max_value),
-            parallel: parallel.clamp(1, MAX_PARALLEL),
-            first_pause: FIRST_PAUSE,
-        }
-    }
 }

@@ -5,12 +5,12 @@ mod connect;
 mod locate;
 mod many;
 mod mutable;
-mod pinning;
 mod proxy;
 mod reach;
 mod records;
 mod seen;
 mod watch;
+mod write;
 
 use std::fmt;
 use std::future::Future;
@@ -36,9 +36,10 @@ pub use self::locate::NodeAddresses;
 pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
 pub use self::proxy::ProxyError;
-pub use self::records::{PutOptions, topic_key};
+pub use self::records::topic_key;
 pub(crate) use self::seen::Seen;
 pub use self::watch::{Change, Watch, WatchOptions};
+pub use self::write::PutOptions;
 use crate::connectivity::role::Reachability;
 use crate::engine::driver::DriverCommand;
 use crate::engine::handle::DriverHandle;
@@ -76,11 +77,12 @@ pub(crate) struct Inner<A> {
     pub(crate) write_quorum: usize,
     /// Number of replicas of a record.
     pub(crate) k: usize,
+    /// Holders that a read of a mutable record waits for.
     pub(crate) quorum: usize,
     pub(crate) role: Receiver<Role>,
     /// `None` if the transport does not detect how the node can be reached.
     pub(crate) presence: Option<Receiver<Reachability<A>>>,
-    /// Whether the peer record was published. Set, as the next, if the node publishes one.
+    /// Whether the peer record was published. This and `withdraw_record` are `None` if the node publishes none.
     pub(crate) published: Option<Receiver<bool>>,
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
@@ -202,25 +204,16 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Replaces the deny-list, and returns the number of stored records that were removed because of it.
     ///
-    /// The new list applies at once. Removing records reads the whole store; it goes on if this future is dropped.
+    /// The new list applies at once. Removing records reads the whole store; it continues if this future is dropped.
     ///
     /// # Errors
     /// [`NodeError::Store`] if the store could not be read or written: the list applies, but some records were not
     /// removed.
     pub async fn deny(&self, list: DenyList) -> Result<u64, NodeError> {
         self.inner.policy.deny(list);
-        let Inner {
-            reader,
-            storage,
-            policy,
-            ..
-        } = &*self.inner;
-        let (reader, storage, policy) = (reader.clone(), storage.clone(), policy.clone());
-        let purging = move || storage::purge(&reader, &storage, &policy);
-        match tokio::task::spawn_blocking(purging).await {
-            Ok(removed) => removed.map_err(|error| NodeError::Store(error.to_string())),
-            Err(_) => Err(NodeError::Stopped),
-        }
+        let node = &self.inner;
+        let (reader, storage, policy) = (node.reader.clone(), node.storage.clone(), node.policy.clone());
+        storage::blocking(move || storage::purge(&reader, &storage, &policy)).await
     }
 
     /// The network of this node.
@@ -260,15 +253,15 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// so a caller can wait again.
     pub async fn joined(&self) -> Result<(), JoinError> {
         let mut join = self.inner.join.clone();
-        let decided = join
+        match join
             .wait_for(|state| *state != JoinState::Joining)
             .await
-            .map_err(|_| JoinError::Stopped)?;
-        match &*decided {
-            JoinState::Joined => Ok(()),
-            JoinState::Alone => Err(JoinError::NoBootstrapNodes),
-            JoinState::Failed(error) => Err(error.clone()),
-            JoinState::Joining => Err(JoinError::Stopped),
+            .as_deref()
+        {
+            Ok(JoinState::Joined) => Ok(()),
+            Ok(JoinState::Alone) => Err(JoinError::NoBootstrapNodes),
+            Ok(JoinState::Failed(error)) => Err(error.clone()),
+            Ok(JoinState::Joining) | Err(_) => Err(JoinError::Stopped),
         }
     }
 
@@ -337,7 +330,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`]: with [`QueryError::Unanswered`](kad_core::QueryError) if it does not answer, with
-    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group kept this node from asking.
+    /// `Refused` if it refuses, with `NotAsked` if the dial limit of its address group prevented the request.
     pub async fn ask(&self, contact: Contact<A>, target: Key) -> Result<PeerContacts<A>, NodeError> {
         let (answer, _) = self.inner.engine.ask(Command::Ask { contact, target }).await?;
         Ok(PeerContacts::of(answer))
@@ -358,12 +351,9 @@ impl<A: kad_net::WireAddress> Node<A> {
     pub async fn contacts(&self) -> Result<Vec<(u32, Contact<A>)>, NodeError> {
         self.look(|machine| {
             let local = machine.local_id().to_key();
-            let bucket = |contact: &Contact<A>| contact.id.distance(local).leading_zeros();
-            machine
-                .table()
-                .contacts()
-                .map(|entry| (bucket(entry.contact), entry.contact.clone()))
-                .collect()
+            let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
+            let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
+            contacts.map(with_bucket).collect()
         })
         .await
     }
@@ -384,20 +374,18 @@ impl<A: kad_net::WireAddress> Node<A> {
 
     /// Copies the records that this node stores for others to the nodes that become responsible for them when it
     /// leaves. Call it before the [`shutdown`](Self::shutdown) of a node that leaves for long. Returns the number of
-    /// records copied, or `None` if `within` was too short for all of them.
+    /// records copied, or `None` if `timeout` was too short for all of them.
     ///
     /// Without it, a record survives while one of its other holders does. Thousands of records take a few seconds.
     ///
     /// # Errors
     /// [`NodeError::Stopped`], or [`NodeError::Query`] if too many queries are running.
-    pub async fn hand_off(&self, within: Duration) -> Result<Option<u64>, NodeError> {
-        match tokio::time::timeout(within, self.inner.engine.ask(Command::HandOff)).await {
-            Ok(ended) => {
-                let (outcome::HandedOff { records }, _) = ended?;
-                Ok(Some(records))
-            }
-            Err(_) => Ok(None),
-        }
+    pub async fn hand_off(&self, timeout: Duration) -> Result<Option<u64>, NodeError> {
+        let result = tokio::time::timeout(timeout, self.inner.engine.ask(Command::HandOff)).await;
+        Ok(result
+            .ok()
+            .transpose()?
+            .map(|(outcome::HandedOff { records }, _)| records))
     }
 
     /// Stops the node: withdraws its peer record, which takes a second at most, refuses new work, cancels queries,
@@ -409,17 +397,11 @@ impl<A: kad_net::WireAddress> Node<A> {
         if let Some(withdraw) = &self.inner.withdraw_record {
             withdraw().await;
         }
-        // A shutdown that is cancelled before the driver gets the order can be repeated. A driver that has already
+        // A shutdown that is cancelled before the driver gets the command can be repeated. A driver that has already
         // stopped is no error.
         let _ = self.inner.engine.order(DriverCommand::Shutdown).await;
-        let running = self
-            .inner
-            .running
-            .lock()
-            .ok()
-            .and_then(|mut running| running.take());
-        let stop = running.ok_or(NodeError::Stopped)?;
-        Ok(stop().await)
+        let stop = self.inner.running.lock().ok().and_then(|mut stop| stop.take());
+        Ok(stop.ok_or(NodeError::Stopped)?().await)
     }
 
     /// Drops all packets from now on, in both directions, as if the machine had been unplugged. Returns false if the

@@ -1,15 +1,15 @@
 //! Storage of chunks: the network, or in tests a map with faults.
 
-use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::Content;
-use kad_core::{Key, Kind, QueryError, Record, RecordError, UnixTime};
+use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
 
 use super::ATTEMPTS;
 use crate::clock::unix_now;
+use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// A store of immutable values.
@@ -17,7 +17,7 @@ pub(super) trait Chunks: Sync {
     /// Address of a holder.
     type Address: Send;
 
-    /// Stores a chunk or an index node, as [`Node::put`] stores a value.
+    /// Stores a chunk or an index node, as [`Node::put`] stores a value. The quorum is limited to its replicas.
     fn put(
         &self,
         content: Content,
@@ -36,12 +36,11 @@ pub(super) trait Chunks: Sync {
         wanted: usize,
     ) -> impl Future<Output = Result<bool, NodeError>> + Send;
 
-    /// Whether the value with this key is among this node's own records.
+    /// Whether this node has pinned the value with this key.
     fn is_pinned(&self, key: Key) -> impl Future<Output = bool> + Send;
 
-    /// Adds a value with enough replicas, which expire at `expires`, to this node's own records, until then and at
-    /// least for `ttl`. The node republishes it after half of `ttl` or of the time until `expires`, whichever is
-    /// shorter.
+    /// Pins a value whose replicas expire at `expires`, until then and at least for `ttl`. The node republishes it after
+    /// half of `ttl` or of the time until `expires`, whichever is shorter.
     fn pin(
         &self,
         content: Content,
@@ -60,7 +59,10 @@ impl<A: WireAddress> Chunks for Node<A> {
         value: &Bytes,
         options: PutOptions,
     ) -> Result<Stored<A>, NodeError> {
-        self.put_content(content, value, options).await
+        let quorum = options.quorum.min(content.replicas().of(self.inner.k));
+        let now = unix_now();
+        let record = Record::with_content(content, value, now + options.ttl, self.rules(), now)?;
+        self.store(record, options.quorum(quorum)).await
     }
 
     async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
@@ -68,9 +70,9 @@ impl<A: WireAddress> Chunks for Node<A> {
     }
 
     async fn lacks_copies(&self, content: Content, value: &Bytes, wanted: usize) -> Result<bool, NodeError> {
-        let soon = unix_now() + Duration::from_secs(1);
-        let (key, digest) =
-            record(self, content, value, soon).map(|record| (record.key(), record.digest()))?;
+        let now = unix_now();
+        let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
+        let (key, digest) = (record.key(), record.digest());
         let holders = self.census(key, Kind::Immutable).await?;
         // A holder of another record under this key is not a holder of the value.
         let held = holders.iter().filter(|holder| holder.digest == digest).count();
@@ -83,7 +85,14 @@ impl<A: WireAddress> Chunks for Node<A> {
     }
 
     async fn is_pinned(&self, key: Key) -> bool {
-        self.has_own(key).await
+        let reader = self.inner.reader.clone();
+        match blocking(move || reader.get(&slot(key, Kind::Immutable))).await {
+            Ok(stored) => stored.is_some_and(|stored| stored.own.is_some()),
+            Err(error) => {
+                tracing::error!(%key, %error, "the store could not be read");
+                false
+            }
+        }
     }
 
     async fn pin(
@@ -94,19 +103,10 @@ impl<A: WireAddress> Chunks for Node<A> {
         expires: UnixTime,
     ) -> Result<(), NodeError> {
         let now = unix_now();
-        let record = record(self, content, value, expires.max(now + ttl))?;
+        let record = Record::with_content(content, value, expires.max(now + ttl), self.rules(), now)?;
         let half = Duration::from_secs(expires.secs_since(now)).min(ttl) / 2;
         self.pin_record(record, now + half).await
     }
-}
-
-fn record<A: WireAddress>(
-    node: &Node<A>,
-    content: Content,
-    value: &Bytes,
-    expiry: UnixTime,
-) -> Result<Record, RecordError> {
-    Record::with_content(content, value, expiry, node.rules(), unix_now())
 }
 
 /// [`Chunks::put`] with up to [`ATTEMPTS`] attempts, if the error is transient.
@@ -117,37 +117,36 @@ pub(super) async fn put_with_retries<C: Chunks>(
     options: PutOptions,
     first_pause: Duration,
 ) -> Result<Stored<C::Address>, NodeError> {
-    let mut pause = first_pause;
-    for _ in 1..ATTEMPTS {
-        match chunks.put(content, value, options).await {
-            Err(error) if is_transient(&error) => tracing::debug!(%error, "retrying to store a chunk"),
-            decided => return decided,
-        }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
-    }
-    chunks.put(content, value, options).await
+    retry(first_pause, || chunks.put(content, value, options), |_| false).await
 }
 
-/// [`Chunks::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_be_there`, as for a value that
-/// a tree names, `None` is retried too.
-pub(super) async fn get_with_retries<C: Chunks>(
-    chunks: &C,
+/// [`Chunks::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value that a
+/// tree names, `None` is retried too.
+pub(super) async fn get_with_retries(
+    chunks: &impl Chunks,
     key: Key,
-    must_be_there: bool,
+    must_exist: bool,
     first_pause: Duration,
 ) -> Result<Option<Value>, NodeError> {
-    let mut pause = first_pause;
+    let is_missing = |found: &Option<Value>| must_exist && found.is_none();
+    retry(first_pause, || chunks.get(key), is_missing).await
+}
+
+async fn retry<T, F: Future<Output = Result<T, NodeError>>>(
+    mut delay: Duration,
+    attempt: impl Fn() -> F,
+    is_missing: impl Fn(&T) -> bool,
+) -> Result<T, NodeError> {
     for _ in 1..ATTEMPTS {
-        match chunks.get(key).await {
-            Ok(None) if must_be_there => tracing::debug!(%key, "retrying to find a chunk"),
-            Err(error) if is_transient(&error) => tracing::debug!(%error, %key, "retrying to find a chunk"),
-            decided => return decided,
+        match attempt().await {
+            Ok(result) if is_missing(&result) => tracing::debug!("a chunk was not found; retrying"),
+            Err(error) if is_transient(&error) => tracing::debug!(%error, "a chunk failed; retrying"),
+            result => return result,
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        tokio::time::sleep(delay).await;
+        delay *= 2;
     }
-    chunks.get(key).await
+    attempt().await
 }
 
 /// Whether the same operation may succeed a moment later.

@@ -119,23 +119,19 @@ impl Code {
     ) -> Option<Vec<(usize, Bytes)>> {
         let engine = DefaultEngine::new();
         let mut decoder = HighRateDecoder::new(data.len(), self.columns(), length, engine, None).ok()?;
-        for (i, chunk) in (0..).zip(data) {
+        for (i, chunk) in data.iter().enumerate() {
             if let Some(chunk) = chunk {
                 decoder.add_original_shard(i, padded(chunk, length)).ok()?;
             }
         }
-        for (i, chunk) in (0..).zip(parity) {
+        for (i, chunk) in parity.iter().enumerate() {
             if let Some(chunk) = chunk {
                 decoder.add_recovery_shard(i, chunk).ok()?;
             }
         }
-        let restored = decoder.decode().ok()?;
-        let restored = restored.restored_original_iter();
-        Some(
-            restored
-                .map(|(i, chunk)| (i, Bytes::copy_from_slice(chunk)))
-                .collect(),
-        )
+        let decoded = decoder.decode().ok()?;
+        let copy = |(i, chunk)| (i, Bytes::copy_from_slice(chunk));
+        Some(decoded.restored_original_iter().map(copy).collect())
     }
 }
 
@@ -146,14 +142,12 @@ pub(super) const fn shard_length(longest: usize) -> usize {
 
 /// Pads the last chunk of a file with zeros; all others have the length of their parity.
 fn padded(chunk: &Bytes, length: usize) -> Bytes {
-    match chunk.len() < length {
-        true => {
-            let mut whole = chunk.to_vec();
-            whole.resize(length, 0);
-            whole.into()
-        }
-        false => chunk.clone(),
+    if chunk.len() >= length {
+        return chunk.clone();
     }
+    let mut padded = chunk.to_vec();
+    padded.resize(length, 0);
+    padded.into()
 }
 
 impl fmt::Display for Code {

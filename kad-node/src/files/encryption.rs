@@ -157,7 +157,7 @@ pub(super) mod tests {
     use super::*;
 
     /// A predictable secret.
-    pub(in super::super) fn secret(byte: u8) -> Secret {
+    pub(crate) fn secret(byte: u8) -> Secret {
         Secret(Zeroizing::new([byte; SECRET]))
     }
 

@@ -11,21 +11,24 @@ mod directory;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use kad_core::record::Content;
 use kad_core::{Key, Kind, NodeId, Record, RecordError, ReplicaClass, Rules, Slot, UnixTime};
 use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
 
 pub use self::directory::{Forgotten, Holdings, HoldingsError};
-use super::{Code, Files, Tree, indexes_below, survey};
+use super::survey::Tree;
+use super::tree::{SizeLimits, children};
+use super::{Code, Files};
 use crate::clock::unix_now;
 use crate::error::NodeError;
-use crate::node::Node;
+use crate::storage::{blocking, slot};
 
 /// The most holdings in a [`Listing`]; further ones are only counted.
 pub const MAX_LISTED: usize = 10_000;
 
-/// The most keys in the sample of a holding, not counting its root. A census of each key takes about 20 requests.
+/// The most keys in the sample of a holding, not counting its root. Counting one key's replicas takes about 20 requests.
 pub const MAX_SAMPLE: u64 = 32;
 
 /// Records per read of the store.
@@ -48,7 +51,7 @@ pub struct Holding {
     /// When a signed record expires, unless it is signed again before. `None` for files and values, which stay until
     /// they are [removed](Holdings::unpin).
     pub until: Option<UnixTime>,
-    /// A sample of the keys of its records, evenly spread: the root and up to [`MAX_SAMPLE`] others.
+    /// A sample of the keys of its records, at even intervals: the root and up to [`MAX_SAMPLE`] others.
     pub sample: Vec<Key>,
 }
 
@@ -97,36 +100,22 @@ pub struct Listing {
     pub damaged: u64,
 }
 
-/// An immutable record of the node's own that has not expired.
-#[derive(Debug, Clone, Copy)]
-struct OwnValue {
-    content: Content,
-    bytes: u64,
-}
-
-/// All of the node's own records.
-struct OwnRecords {
-    immutable: BTreeMap<Key, OwnValue>,
-    signed: Vec<Holding>,
-    damaged: u64,
-}
-
 impl<A: WireAddress> Files<'_, A> {
-    /// The pinned files, and the pinned records that belong to no file. `wanted` are roots of files to list even if the
-    /// root is missing here. Reads and verifies all of the node's own records, on a blocking thread.
+    /// The pinned files, and the pinned records that belong to no file. `roots` are keys of files to list even if
+    /// they are missing here. Reads and verifies all of the node's own records, on a blocking thread.
     ///
     /// # Errors
     /// [`NodeError::Store`] if the store cannot be read.
     ///
     /// # Cancel safety
     /// Dropping the future changes nothing.
-    pub async fn pinned(self, wanted: Vec<Key>) -> Result<Listing, NodeError> {
-        self.read(move |node| listing(&node.inner.reader, &node.inner.rules, &wanted, unix_now()))
-            .await
+    pub async fn pinned(self, roots: Vec<Key>) -> Result<Listing, NodeError> {
+        let node = self.node.inner.clone();
+        blocking(move || OwnRecords::read(&node.reader, &node.rules, unix_now())?.list(&roots)).await
     }
 
     /// Unpins a file, a value or a mutable record and removes it from this node's store. Records that belong to another
-    /// pinned file stay, as do the files in `wanted`. If this node is among the nearest to a removed record, it will
+    /// pinned file stay, as do the files in `roots`. If this node is among the nearest to a removed record, it will
     /// receive that record again as a regular holder. `None` if nothing with this key is pinned.
     ///
     /// # Errors
@@ -134,206 +123,65 @@ impl<A: WireAddress> Files<'_, A> {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the removal.
-    pub async fn unpin(self, key: Key, wanted: Vec<Key>) -> Result<Option<Forgotten>, NodeError> {
-        self.read(move |node| {
-            let found = own_slots(&node.inner.reader, &node.inner.rules, &wanted, key, unix_now())?;
-            for slots in found.slots.chunks(PAGE) {
-                if !node.inner.storage.remove(slots.to_vec()) {
-                    let failed = |why| StoreError::Io(std::io::Error::other(why));
-                    return Err(node.inner.storage.error().map_or(StoreError::Closed, failed));
-                }
+    pub async fn unpin(self, key: Key, roots: Vec<Key>) -> Result<Option<Forgotten>, NodeError> {
+        let node = self.node.inner.clone();
+        blocking(move || {
+            let own = OwnRecords::read(&node.reader, &node.rules, unix_now())?;
+            let (slots, shared) = own.slots_of(key, &roots)?;
+            for page in slots.chunks(PAGE) {
+                node.storage.remove(page.to_vec())?;
             }
-            let forgotten = Forgotten {
-                records: found.slots.len() as u64,
-                shared: found.shared,
-                was_listed: false,
-            };
-            Ok((forgotten != Forgotten::default()).then_some(forgotten))
+            Ok(Forgotten::new(slots.len() as u64, shared, false))
         })
         .await
     }
-
-    /// Runs a function that blocks.
-    async fn read<T: Send + 'static>(
-        self,
-        read: impl FnOnce(&Node<A>) -> Result<T, StoreError> + Send + 'static,
-    ) -> Result<T, NodeError> {
-        let node = self.node.clone();
-        match tokio::task::spawn_blocking(move || read(&node)).await {
-            Ok(read) => read.map_err(|error| NodeError::Store(error.to_string())),
-            Err(_) => Err(NodeError::Stopped),
-        }
-    }
 }
 
-/// The node's own records below a key.
-struct OwnSlots {
-    /// Those that belong to nothing else that is pinned.
-    slots: Vec<Slot>,
-    /// Number of the others.
-    shared: u64,
+/// All of the node's own records that have not expired.
+struct OwnRecords<'a> {
+    reader: &'a Reader,
+    limits: SizeLimits,
+    /// Type and size in bytes of each immutable record.
+    immutable: BTreeMap<Key, (Content, u64)>,
+    /// Mutable records, then provider records, each sorted by key.
+    signed: Vec<Holding>,
+    damaged: u64,
 }
 
-/// Finds the records of a file, a value or a mutable record. `wanted` are the roots of pinned files.
-fn own_slots(
-    reader: &Reader,
-    rules: &Rules,
-    wanted: &[Key],
-    key: Key,
-    now: UnixTime,
-) -> Result<OwnSlots, StoreError> {
-    let OwnRecords {
-        immutable, signed, ..
-    } = own_records(reader, rules, now)?;
-    let (mut keys, mut of_others) = (None, BTreeSet::new());
-    for_each_file(reader, rules, &immutable, wanted, |root, tree| {
-        match root == key {
-            true => keys = Some(tree.keys),
-            false => of_others.extend(tree.keys),
-        }
-    })?;
-    of_others.extend(wanted.iter().filter(|wanted| **wanted != key));
-    let keys = keys.unwrap_or_else(|| [key].into());
-    let (shared, ours): (Vec<Key>, Vec<Key>) = (keys.into_iter())
-        .filter(|key| immutable.contains_key(key))
-        .partition(|key| of_others.contains(key));
-    let is_mutable = |holding: &&Holding| matches!(holding.kind, HoldingKind::Mutable { .. });
-    let signed = signed.iter().filter(is_mutable).map(|holding| holding.key);
-    let signed = signed
-        .filter(|signed| *signed == key)
-        .map(|key| (key, Kind::Mutable));
-    let slot = |(key, kind)| Slot {
-        key,
-        kind,
-        provider: NodeId::default(),
-    };
-    Ok(OwnSlots {
-        slots: (ours.into_iter().map(|key| (key, Kind::Immutable)))
-            .chain(signed)
-            .map(slot)
-            .collect(),
-        shared: shared.len() as u64,
-    })
-}
-
-/// The holdings of a store at this time, and the files in `wanted` that it does not have yet.
-pub(crate) fn listing(
-    reader: &Reader,
-    rules: &Rules,
-    wanted: &[Key],
-    now: UnixTime,
-) -> Result<Listing, StoreError> {
-    let OwnRecords {
-        immutable,
-        signed,
-        damaged,
-    } = own_records(reader, rules, now)?;
-    let mut in_files = BTreeSet::new();
-    let mut holdings = Vec::new();
-    for_each_file(reader, rules, &immutable, wanted, |root, tree| {
-        holdings.push(file(root, &tree, &immutable));
-        in_files.extend(tree.keys);
-    })?;
-    let absent = wanted.iter().filter(|key| !immutable.contains_key(key));
-    holdings.extend(absent.map(|key| Holding::absent(*key, HoldingKind::Wanted)));
-    for (key, own) in &immutable {
-        if own.content != Content::FileIndex && !in_files.contains(key) {
-            let value = Holding::absent(*key, HoldingKind::Value);
-            holdings.push(value.present(own.bytes, None));
-        }
-    }
-    holdings.extend(signed);
-    let more = holdings.len().saturating_sub(MAX_LISTED) as u64;
-    holdings.truncate(MAX_LISTED);
-    Ok(Listing {
-        holdings,
-        more,
-        damaged,
-    })
-}
-
-fn own_records(reader: &Reader, rules: &Rules, now: UnixTime) -> Result<OwnRecords, StoreError> {
-    let mut all = OwnRecords {
-        immutable: BTreeMap::new(),
-        signed: Vec::new(),
-        damaged: 0,
-    };
-    let mut scan = Scan::all(PAGE).own();
-    loop {
-        let page = reader.scan(&scan)?;
-        all.damaged += page.damaged.len() as u64;
-        for stored in page.records {
-            let slot = stored.slot;
-            match Record::verify(stored.dated(rules.max_lifetime, now), rules, now) {
-                Ok(record) if record.slot() == slot => all.add(&record),
-                Err(RecordError::Expired) => {}
-                _ => all.damaged += 1,
-            }
-        }
-        match page.next {
-            Some(next) => scan = scan.after(next),
-            None => break,
-        }
-    }
-    let order = |holding: &Holding| (matches!(holding.kind, HoldingKind::Provider { .. }), holding.key);
-    all.signed.sort_by_key(order);
-    Ok(all)
-}
-
-/// Calls `visit` with each file in the order of keys. Files are read one at a time, because malicious trees may share
-/// most of their records.
-fn for_each_file(
-    reader: &Reader,
-    rules: &Rules,
-    immutable: &BTreeMap<Key, OwnValue>,
-    wanted: &[Key],
-    mut visit: impl FnMut(Key, Tree),
-) -> Result<(), StoreError> {
-    let max_value = rules.max_value;
-    let index = |key: Key| -> Result<Option<bytes::Bytes>, StoreError> {
-        let slot = Slot {
-            key,
-            kind: Kind::Immutable,
-            provider: NodeId::default(),
+impl<'a> OwnRecords<'a> {
+    fn read(reader: &'a Reader, rules: &Rules, now: UnixTime) -> Result<Self, StoreError> {
+        let mut own = Self {
+            reader,
+            limits: SizeLimits::of_network(rules.max_value),
+            immutable: BTreeMap::new(),
+            signed: Vec::new(),
+            damaged: 0,
         };
-        let is_index = immutable
-            .get(&key)
-            .is_some_and(|own| own.content == Content::FileIndex);
-        let stored = if is_index { reader.get(&slot)? } else { None };
-        Ok(stored.map(|stored| bytes::Bytes::copy_from_slice(stored.raw.value())))
-    };
-    let mut roots = BTreeSet::new();
-    let mut below = BTreeSet::new();
-    for (key, _) in immutable
-        .iter()
-        .filter(|(_, own)| own.content == Content::FileIndex)
-    {
-        if let Some(bytes) = index(*key)? {
-            below.extend(indexes_below(&bytes, max_value));
-            roots.insert(*key);
+        let mut scan = Scan::all(PAGE).own();
+        loop {
+            let page = reader.scan(&scan)?;
+            own.damaged += page.damaged.len() as u64;
+            for stored in page.records {
+                let slot = stored.slot;
+                match Record::verify(stored.dated(rules.max_lifetime, now), rules, now) {
+                    Ok(record) if record.slot() == slot => own.add(&record),
+                    Err(RecordError::Expired) => {}
+                    _ => own.damaged += 1,
+                }
+            }
+            let Some(next) = page.next else { break };
+            scan = scan.after(next);
         }
+        let order = |holding: &Holding| (matches!(holding.kind, HoldingKind::Provider { .. }), holding.key);
+        own.signed.sort_by_key(order);
+        Ok(own)
     }
-    // A pinned file is listed even if another index node names its root.
-    let wanted: BTreeSet<&Key> = wanted.iter().collect();
-    roots.retain(|root| !below.contains(root) || wanted.contains(root));
-    for root in roots {
-        let Some(bytes) = index(root)? else { continue };
-        // An unreadable index node counts as missing.
-        if let Some(tree) = survey(root, &bytes, max_value, |key| index(key).ok().flatten()) {
-            visit(root, tree);
-        }
-    }
-    Ok(())
-}
 
-impl OwnRecords {
     fn add(&mut self, record: &Record) {
-        let (key, expiry) = (record.key(), record.expiry());
-        let bytes = record.value().len() as u64;
+        let (key, bytes) = (record.key(), record.value().len() as u64);
         let kind = match record.kind() {
             Kind::Immutable => {
-                let content = record.content();
-                self.immutable.insert(key, OwnValue { content, bytes });
+                self.immutable.insert(key, (record.content(), bytes));
                 return;
             }
             Kind::Mutable => HoldingKind::Mutable {
@@ -345,63 +193,129 @@ impl OwnRecords {
                 is_withdrawn: record.is_tombstone(),
             },
         };
-        self.signed
-            .push(Holding::absent(key, kind).present(bytes, Some(expiry)));
+        let holding = Holding::single(key, kind, bytes, Some(record.expiry()));
+        self.signed.push(holding);
+    }
+
+    /// Groups the records into files. `roots` are listed even if they are missing.
+    fn list(self, roots: &[Key]) -> Result<Listing, StoreError> {
+        let mut in_files = BTreeSet::new();
+        let mut holdings = Vec::new();
+        self.for_each_file(roots, |root, tree| {
+            holdings.push(Holding::file(root, &tree, |key| self.immutable.contains_key(key)));
+            in_files.extend(tree.keys);
+        })?;
+        let absent = roots.iter().filter(|key| !self.immutable.contains_key(key));
+        holdings.extend(absent.map(|key| Holding {
+            missing: 1,
+            ..Holding::single(*key, HoldingKind::Wanted, 0, None)
+        }));
+        for (key, (content, bytes)) in self.immutable {
+            if content != Content::FileIndex && !in_files.contains(&key) {
+                holdings.push(Holding::single(key, HoldingKind::Value, bytes, None));
+            }
+        }
+        holdings.extend(self.signed);
+        let more = holdings.len().saturating_sub(MAX_LISTED) as u64;
+        holdings.truncate(MAX_LISTED);
+        Ok(Listing {
+            holdings,
+            more,
+            damaged: self.damaged,
+        })
+    }
+
+    /// The slots of a file, a value or a mutable record that no other pin needs, and the number of those that one does.
+    /// `roots` are the keys of pinned files.
+    fn slots_of(&self, key: Key, roots: &[Key]) -> Result<(Vec<Slot>, u64), StoreError> {
+        let mut keys = BTreeSet::from([key]);
+        let mut needed: BTreeSet<Key> = roots.iter().copied().filter(|root| *root != key).collect();
+        self.for_each_file(roots, |root, tree| match root == key {
+            true => keys = tree.keys,
+            false => needed.extend(tree.keys),
+        })?;
+        keys.retain(|key| self.immutable.contains_key(key));
+        let unshared = keys.difference(&needed);
+        let mut slots: Vec<Slot> = unshared.map(|key| slot(*key, Kind::Immutable)).collect();
+        let shared = (keys.len() - slots.len()) as u64;
+        let is_mutable = |holding: &Holding| matches!(holding.kind, HoldingKind::Mutable { .. });
+        if self.signed.iter().any(|own| own.key == key && is_mutable(own)) {
+            slots.push(slot(key, Kind::Mutable));
+        }
+        Ok((slots, shared))
+    }
+
+    /// Calls `visit` with each file in the order of keys. Files are read one at a time, because malicious trees may
+    /// share most of their records.
+    fn for_each_file(&self, roots: &[Key], mut visit: impl FnMut(Key, Tree)) -> Result<(), StoreError> {
+        let mut inner_nodes = BTreeSet::new();
+        for key in self.immutable.keys() {
+            if let Some(bytes) = self.index_node(*key)? {
+                inner_nodes.extend(children(&bytes, self.limits));
+            }
+        }
+        // A pinned file is listed even if another index node names its root.
+        for root in roots {
+            inner_nodes.remove(root);
+        }
+        for &root in self.immutable.keys().filter(|key| !inner_nodes.contains(key)) {
+            // An unreadable index node below the root counts as missing.
+            let index_node = |key| self.index_node(key).ok().flatten();
+            if let Some(bytes) = self.index_node(root)?
+                && let Some(tree) = Tree::read(root, &bytes, self.limits, index_node)
+            {
+                visit(root, tree);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads an own record from the store, if it is an index node.
+    fn index_node(&self, key: Key) -> Result<Option<Bytes>, StoreError> {
+        let Some((Content::FileIndex, _)) = self.immutable.get(&key) else {
+            return Ok(None);
+        };
+        let stored = self.reader.get(&slot(key, Kind::Immutable))?;
+        Ok(stored.map(|stored| Bytes::copy_from_slice(stored.raw.value())))
     }
 }
 
 impl Holding {
-    /// A holding of one record that is absent.
-    fn absent(key: Key, kind: HoldingKind) -> Self {
+    fn single(key: Key, kind: HoldingKind, bytes: u64, until: Option<UnixTime>) -> Self {
         Self {
             key,
             kind,
             records: 1,
-            missing: 1,
-            bytes: 0,
-            until: None,
+            missing: 0,
+            bytes,
+            until,
             sample: vec![key],
         }
     }
 
-    /// The same holding with its record present.
-    fn present(self, bytes: u64, until: Option<UnixTime>) -> Self {
+    fn file(root: Key, tree: &Tree, is_present: impl Fn(&Key) -> bool) -> Self {
+        let keys = &tree.keys;
+        // Equal chunks share one record. If index nodes are missing, they cannot be recognised.
+        let records = match tree.is_complete {
+            true => keys.len() as u64,
+            false => tree.positions,
+        };
+        let present = keys.iter().filter(|key| is_present(key)).count() as u64;
+        let step = keys.len().div_ceil(MAX_SAMPLE as usize).max(1);
+        let sample = keys.iter().filter(|key| **key != root).step_by(step);
         Self {
-            missing: 0,
-            bytes,
-            until,
-            ..self
+            key: root,
+            kind: HoldingKind::File {
+                is_encrypted: tree.format.commitment.is_some(),
+                code: tree.format.code,
+                replicas: tree.format.replicas,
+            },
+            records,
+            missing: records.saturating_sub(present),
+            bytes: tree.bytes,
+            until: None,
+            sample: std::iter::once(&root).chain(sample).copied().collect(),
         }
-    }
-}
-
-fn file(root: Key, tree: &Tree, immutable: &BTreeMap<Key, OwnValue>) -> Holding {
-    let Tree { survey, keys, .. } = tree;
-    let named = survey.chunks + survey.parity + survey.indexes;
-    // Equal chunks share one record. If index nodes are missing, they cannot be recognised.
-    let records = if tree.is_complete {
-        keys.len() as u64
-    } else {
-        named
-    };
-    let count = keys.iter().filter(|key| immutable.contains_key(key)).count() as u64;
-    let step = (keys.len() as u64).div_ceil(MAX_SAMPLE).max(1);
-    let spread = keys
-        .iter()
-        .filter(|key| **key != root)
-        .step_by(usize::try_from(step).unwrap_or(usize::MAX));
-    Holding {
-        key: root,
-        kind: HoldingKind::File {
-            is_encrypted: survey.is_encrypted,
-            code: survey.code,
-            replicas: survey.replicas,
-        },
-        records,
-        missing: records.saturating_sub(count),
-        bytes: survey.bytes,
-        until: None,
-        sample: std::iter::once(&root).chain(spread).copied().collect(),
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kad_core::ReplicaClass;
 
-use super::{Code, DEFAULT_PARALLEL};
+use super::{Code, DEFAULT_PARALLEL, GetFileError};
 use crate::PutOptions;
 
 /// Options for storing a file.
@@ -51,9 +51,8 @@ impl Default for FileOptions {
 impl FileOptions {
     /// Sets how each record is stored.
     #[must_use]
-    pub fn put(mut self, put: PutOptions) -> Self {
-        self.put = put;
-        self
+    pub fn put(self, put: PutOptions) -> Self {
+        Self { put, ..self }
     }
 
     /// Sets the time to live.
@@ -79,23 +78,20 @@ impl FileOptions {
 
     /// Sets the number of chunks in flight.
     #[must_use]
-    pub fn parallel(mut self, parallel: usize) -> Self {
-        self.parallel = parallel;
-        self
+    pub fn parallel(self, parallel: usize) -> Self {
+        Self { parallel, ..self }
     }
 
     /// Sets whether the file is encrypted.
     #[must_use]
-    pub fn encrypt(mut self, encrypt: bool) -> Self {
-        self.encrypt = encrypt;
-        self
+    pub fn encrypt(self, encrypt: bool) -> Self {
+        Self { encrypt, ..self }
     }
 
     /// Sets how many nodes hold each chunk.
     #[must_use]
-    pub fn replicas(mut self, replicas: ReplicaClass) -> Self {
-        self.replicas = replicas;
-        self
+    pub fn replicas(self, replicas: ReplicaClass) -> Self {
+        Self { replicas, ..self }
     }
 
     /// Sets or removes the erasure code.
@@ -151,6 +147,14 @@ impl FetchOptions {
             ..self
         }
     }
+
+    pub(super) const fn check_size(self, bytes: u64) -> Result<(), GetFileError> {
+        let limit = self.max_bytes;
+        if bytes > limit {
+            return Err(GetFileError::TooLarge { bytes, limit });
+        }
+        Ok(())
+    }
 }
 
 /// How to repair a file while it is fetched. The nodes nearest to each record are asked whether they hold it; a record
@@ -169,8 +173,8 @@ impl FetchOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Repair {
-    /// Replicas below which a record with all replicas is stored again; the number shrinks with the record's replica
-    /// class and in networks of fewer nodes. Default [`DEFAULT_COPIES`].
+    /// A record with fewer replicas than this is stored again. The number is scaled down by the record's replica class,
+    /// and in networks of fewer nodes. Default [`DEFAULT_COPIES`].
     pub copies: usize,
     /// How missing replicas are stored. Their time to live may exceed that of the rest of the file.
     pub put: PutOptions,

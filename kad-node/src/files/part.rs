@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use super::encryption::Cipher;
 use super::tree::{Position, Shape};
-use super::{GetFileError, Reference};
+use super::{GetFileError, Reference, Secret};
 use crate::atomic_file::{self, Existing, directory_of};
 use crate::private;
 
@@ -34,9 +34,9 @@ pub(super) struct PartFile {
 }
 
 impl PartFile {
-    /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it is dropped. Only its
-    /// owner can read it if it has decrypted content, and while it is incomplete if it replaces a file, whose mode it
-    /// then gets.
+    /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it is dropped. A file
+    /// with decrypted content is readable only by its owner. A file that replaces another is too until it is complete,
+    /// and then gets the mode of the other.
     pub(super) async fn open(target: &Path, file: &Reference) -> Result<Self, GetFileError> {
         let (key, is_decrypted) = (file.key, file.secret.is_some());
         // If the target is a link, the file that it points to is replaced, not the link.
@@ -71,24 +71,28 @@ impl PartFile {
         &mut self.file
     }
 
-    /// The size that the file can grow to: what it has and what is free on its disk. `None` if the system does not say.
-    pub(super) async fn room(&self) -> Option<u64> {
-        let has = self.file.metadata().await.ok()?.len();
+    /// The size that the file can grow to: its length plus the free space of its disk. `None` if that is unknown.
+    pub(super) async fn max_size(&self) -> Option<u64> {
+        let length = self.file.metadata().await.ok()?.len();
         let disk = nix::sys::statvfs::statvfs(directory_of(&self.target)).ok()?;
         // Some file systems without a disk have no blocks at all.
         let free =
             (disk.blocks() > 0).then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))?;
-        Some(has.saturating_add(free))
+        Some(length.saturating_add(free))
     }
 
     /// The content that an earlier attempt has written, or `None` if there is none.
-    pub(super) async fn earlier(&self) -> Result<Option<PartialContent>, GetFileError> {
+    pub(super) async fn earlier(
+        &self,
+        secret: Option<&Secret>,
+    ) -> Result<Option<PartialContent>, GetFileError> {
         let metadata = self.file.metadata().await.map_err(GetFileError::Write)?;
         if metadata.len() == 0 {
             return Ok(None);
         }
         let file = File::open(&self.path).await.map_err(GetFileError::Write)?;
-        Ok(Some(PartialContent(Mutex::new(file))))
+        let (file, cipher) = (Mutex::new(file), secret.map(Cipher::new));
+        Ok(Some(PartialContent { file, cipher }))
     }
 
     /// Flushes the file to disk and renames it to its target, which replaces an existing file atomically. After that it
@@ -114,7 +118,7 @@ impl PartFile {
     }
 }
 
-/// An empty partial file saves the next attempt nothing.
+/// Removes the file if it is empty.
 impl Drop for PartFile {
     fn drop(&mut self) {
         if fs::metadata(&self.path).is_ok_and(|metadata| metadata.len() == 0) {
@@ -126,26 +130,30 @@ impl Drop for PartFile {
 
 /// The content of an earlier attempt. Each chunk is verified, because a crash may leave anything in the file.
 #[derive(Debug)]
-pub(super) struct PartialContent(Mutex<File>);
+pub(super) struct PartialContent {
+    file: Mutex<File>,
+    /// The file holds decrypted content, which is encrypted again for the comparison with its key.
+    cipher: Option<Cipher>,
+}
 
 impl PartialContent {
     /// The chunk as stored in the network, if all of its content is present. This never returns the last chunk of an
     /// encrypted file, because its length is unknown.
-    pub(super) async fn chunk(&self, at: &Position, shape: Shape, cipher: Option<&Cipher>) -> Option<Bytes> {
-        let index = at.offset / shape.chunk();
-        let (offset, length) = match cipher {
+    pub(super) async fn chunk(&self, at: &Position, shape: Shape) -> Option<Bytes> {
+        let index = at.offset / shape.chunk;
+        let (offset, length) = match self.cipher {
             Some(_) => (index * shape.payload(), shape.payload()),
             None => (at.offset, at.length),
         };
         let mut bytes = BytesMut::zeroed(usize::try_from(length).ok()?);
-        let mut file = self.0.lock().await;
+        let mut file = self.file.lock().await;
         file.seek(io::SeekFrom::Start(offset)).await.ok()?;
         file.read_exact(&mut bytes).await.ok()?;
         drop(file);
-        if let Some(cipher) = cipher {
+        if let Some(cipher) = &self.cipher {
             cipher.encrypt(index, false, bytes.len(), &mut bytes);
         }
-        (immutable_key(shape.format().chunks(), &bytes) == at.key).then(|| bytes.freeze())
+        (immutable_key(shape.format.chunks(), &bytes) == at.key).then(|| bytes.freeze())
     }
 }
 
@@ -176,7 +184,7 @@ fn is_part_of(name: &OsStr, target: &Path) -> bool {
 fn lock(path: &Path, is_private: bool) -> io::Result<fs::File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
-    // A link in its place could lead anywhere.
+    // A symbolic link with this name could lead anywhere.
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, nix::fcntl::OFlag::O_NOFOLLOW.bits());
     loop {
@@ -220,10 +228,8 @@ fn failed(path: &Path, source: io::Error) -> GetFileError {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, GetFileError> + Send + 'static,
 ) -> Result<T, GetFileError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
-        Err(stopped) => Err(GetFileError::Write(io::Error::other(stopped))),
-    }
+    let joined = tokio::task::spawn_blocking(work).await;
+    joined.map_err(|error| GetFileError::Write(io::Error::other(error)))?
 }
 
 #[cfg(test)]
@@ -266,7 +272,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("film");
         let part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(part.earlier().await.unwrap().is_none());
+        assert!(part.earlier(None).await.unwrap().is_none());
         drop(part);
         assert!(names(directory.path()).is_empty());
 
@@ -276,7 +282,7 @@ mod tests {
         assert!(error.to_string().contains("another command"), "{error}");
         drop(part);
         let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(part.earlier().await.unwrap().is_some());
+        assert!(part.earlier(None).await.unwrap().is_some());
         write(&mut part, b"half").await;
         part.finish(4).await.unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"half");

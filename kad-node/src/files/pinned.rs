@@ -65,7 +65,7 @@ pub enum PinError {
     },
     /// The list would have more than [`MAX_PINNED`] files.
     #[error(
-        "{MAX_PINNED} files are the most that a node keeps, so none of them was added; remove some with 'kad-node pin rm', \
+        "{MAX_PINNED} files are the most that a node can pin, so none was added; remove some with 'kad-node pin rm', \
          or use another node"
     )]
     Full,
@@ -117,19 +117,13 @@ impl PinnedFiles {
     /// [`PinError::Full`] or [`PinError::Io`]; the list is unchanged.
     pub fn add(&mut self, keys: impl IntoIterator<Item = Key>, since: UnixTime) -> Result<usize, PinError> {
         let new = self.new_of(keys)?;
-        let before = self.files.len();
-        let file = |key: &Key| PinnedFile {
-            key: *key,
-            since,
-            is_whole: false,
-        };
-        self.files.extend(new.iter().map(file));
         if !new.is_empty() {
-            let saved = self.save();
-            if saved.is_err() {
-                self.files.truncate(before);
-            }
-            saved?;
+            let added = new.iter().map(|&key| PinnedFile {
+                key,
+                since,
+                is_whole: false,
+            });
+            self.replace(self.files.iter().copied().chain(added).collect())?;
         }
         Ok(new.len())
     }
@@ -139,7 +133,7 @@ impl PinnedFiles {
     /// # Errors
     /// [`PinError::Full`].
     pub fn new_of(&self, keys: impl IntoIterator<Item = Key>) -> Result<Vec<Key>, PinError> {
-        let mut known: BTreeSet<Key> = self.files.iter().map(|file| file.key).collect();
+        let mut known = BTreeSet::from_iter(self.keys());
         let mut new = Vec::new();
         for key in keys {
             if known.insert(key) {
@@ -160,7 +154,7 @@ impl PinnedFiles {
         match self.files.iter_mut().find(|file| file.key == key) {
             Some(file) if file.is_whole != is_whole => {
                 file.is_whole = is_whole;
-                self.save()
+                self.save(&self.files)
             }
             _ => Ok(()),
         }
@@ -174,17 +168,18 @@ impl PinnedFiles {
         let Some(position) = self.files.iter().position(|file| file.key == key) else {
             return Ok(false);
         };
-        let file = self.files.remove(position);
-        let saved = self.save();
-        if saved.is_err() {
-            self.files.insert(position, file);
-        }
-        saved?;
+        self.replace([&self.files[..position], &self.files[position + 1..]].concat())?;
         Ok(true)
     }
 
-    /// Writes a new file and renames it, so that a crash leaves the old or the new list.
-    fn save(&self) -> Result<(), PinError> {
+    /// Changes the list only if it can be saved.
+    fn replace(&mut self, files: Vec<PinnedFile>) -> Result<(), PinError> {
+        self.save(&files)?;
+        self.files = files;
+        Ok(())
+    }
+
+    fn save(&self, files: &[PinnedFile]) -> Result<(), PinError> {
         let saved = |file: &PinnedFile| SavedFile {
             key: file.key.to_string(),
             since: file.since.as_secs(),
@@ -193,7 +188,7 @@ impl PinnedFiles {
         let list = Saved {
             version: VERSION,
             network: self.network.to_string(),
-            files: self.files.iter().map(saved).collect(),
+            files: files.iter().map(saved).collect(),
         };
         atomic_file::write_json(&self.path, &list).map_err(|source| PinError::Io {
             path: self.path.clone(),
@@ -311,7 +306,7 @@ mod tests {
             network: network("test"),
             files: files.collect(),
         };
-        list.save().unwrap();
+        list.save(&list.files).unwrap();
         assert!(fs::metadata(dir.path().join(NAME)).unwrap().len() < MAX_BYTES);
         assert!(matches!(
             list.add([key(1), key(1 << 40)], UnixTime::from_secs(1)),

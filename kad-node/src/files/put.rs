@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::chunks::{Chunks, put_with_retries};
 use super::encryption::Cipher;
-use super::tree::{BuildError, Format, Node as IndexNode, Root, Shape, TreeBuilder};
+use super::tree::{Format, Node as IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::{Code, FileOptions, Files, Plan, Progress, PutFileError, Secret, StoredFile};
 use crate::{PutOptions, Stored};
 
@@ -37,79 +37,13 @@ impl<A: WireAddress> Files<'_, A> {
         options: FileOptions,
         progress: impl FnMut(Progress) + Send,
     ) -> Result<StoredFile<A>, PutFileError> {
-        let plan = Plan::new(self.node.rules().max_value, options.parallel);
+        let plan = self.plan(options.parallel);
         let secret = match options.encrypt {
             true => Some(Secret::generate().map_err(PutFileError::Entropy)?),
             false => None,
         };
         store(self.node, plan, options, secret, reader, progress).await
     }
-}
-
-/// A record to store.
-#[derive(Debug)]
-struct Job {
-    part: Part,
-    content: Content,
-    key: Key,
-    bytes: Bytes,
-}
-
-#[derive(Debug, Clone, Copy)]
-enum Part {
-    /// A data chunk with `content` bytes of the file, which begin at `offset`.
-    Chunk {
-        index: u64,
-        offset: u64,
-        content: u64,
-    },
-    Parity {
-        stripe: u64,
-        index: u64,
-    },
-    Index {
-        level: u8,
-    },
-}
-
-/// Counts of stored records.
-#[derive(Debug)]
-struct Tally {
-    done: Progress,
-    parity: u64,
-    indexes: u64,
-    copies: u64,
-    copies_min: usize,
-    record_bytes: u64,
-    stored_bytes: u64,
-    expires: Option<UnixTime>,
-}
-
-/// Splits the input into chunks and queues the records of the file.
-#[derive(Debug)]
-struct Chunker {
-    shape: Shape,
-    /// The shape of a short file: all replicas and no parity.
-    short_shape: Shape,
-    /// The most chunks of a short file, at least 1.
-    max_short_chunks: u64,
-    /// The error for a second chunk, if the values of the network are too small for the requested code.
-    second_chunk_error: Option<PutFileError>,
-    cipher: Option<Cipher>,
-    builder: TreeBuilder,
-    /// The chunk being read.
-    buffer: BytesMut,
-    /// Bytes of the file in complete chunks.
-    offset: u64,
-    chunks: u64,
-    /// The chunks of the current stripe. It ends when the next chunk is complete or the input ends.
-    stripe: Vec<(Key, Bytes)>,
-    stripes: u64,
-    /// The first chunks, held back until the file is longer than a short one.
-    first: Vec<Job>,
-    /// Records to store: at most the chunks of a short file and one more, the parity of a stripe, and one index node
-    /// per level.
-    queue: VecDeque<Job>,
 }
 
 pub(super) async fn store<C: Chunks>(
@@ -120,235 +54,266 @@ pub(super) async fn store<C: Chunks>(
     mut reader: impl AsyncRead + Unpin + Send,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<StoredFile<C::Address>, PutFileError> {
-    let FileOptions {
-        put: options,
-        code,
-        replicas,
-        ..
-    } = options;
-    let commitment = secret.as_ref().map(Secret::commitment);
-    let shape = |format: Format| {
-        let Format { code, .. } = format;
-        plan.limits.shape(format).ok_or(PutFileError::TinyValues { code })
+    let mut chunker = Chunker::new(plan.limits, options, secret.as_ref())?;
+    let mut file = StoredFile::empty(secret);
+    let mut replicas = 0;
+    let mut on_stored = |(job, stored): (Job, Stored<C::Address>)| {
+        replicas += stored.copies();
+        progress(file.add(&job, stored));
     };
-    let short_shape = shape(Format {
-        commitment,
-        ..Format::default()
-    })?;
-    // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs neither.
-    let long_shape = shape(Format {
-        code,
-        commitment,
-        replicas,
-    });
-    let mut chunker = Chunker::new(long_shape, short_shape, secret.as_ref().map(Cipher::new));
     let mut in_flight = FuturesUnordered::new();
-    let mut tally = Tally::new();
-    let mut last = None;
     let mut at_end = false;
-    let root = loop {
+    loop {
         while in_flight.len() < plan.parallel
             && let Some(job) = chunker.queue.pop_front()
         {
-            in_flight.push(store_one(chunks, plan, options, job));
+            in_flight.push(job.store(chunks, plan, options.put));
         }
         let may_read = !at_end && in_flight.len() < plan.parallel;
-        if at_end && in_flight.is_empty() {
-            break chunker.builder.finish();
-        }
-        let missing = chunker.missing();
-        let mut free = (&mut chunker.buffer).limit(missing);
+        let free_bytes = chunker.free_bytes();
+        let mut buffer = (&mut chunker.buffer).limit(free_bytes);
         tokio::select! {
-            Some(stored) = in_flight.next(), if !in_flight.is_empty() => {
-                let (done, stored) = stored?;
-                tally.count(&done, &stored);
-                progress(tally.done);
-                last = Some(stored);
-            }
-            read = reader.read_buf(&mut free), if may_read => {
-                match read.map_err(PutFileError::Read)? {
-                    0 => {
-                        at_end = true;
-                        chunker.finish().await?;
-                    }
-                    _ if chunker.missing() == 0 => chunker.end_chunk(false).await?,
-                    _ => {}
+            Some(stored) = in_flight.next() => on_stored(stored?),
+            read = reader.read_buf(&mut buffer), if may_read => {
+                at_end = read.map_err(PutFileError::Read)? == 0;
+                if at_end {
+                    chunker.finish().await?;
+                } else if chunker.free_bytes() == 0 {
+                    chunker.end_chunk(false).await?;
                 }
             }
+            else => break,
         }
-    };
-    // The last index nodes remain, one per level. All of their children are stored.
-    let (rest, root) = root.ok_or(PutFileError::TooLarge)?;
-    let root = match root {
-        Root::Chunk(_) => None,
-        Root::Index(root) => Some(root),
-    };
-    for node in rest.into_iter().chain(root) {
-        let (done, stored) = store_one(chunks, plan, options, Job::index(node)).await?;
-        tally.count(&done, &stored);
-        progress(tally.done);
-        last = Some(stored);
     }
-    // At least one record was stored: an empty file has one empty chunk.
-    let root = last.ok_or(PutFileError::TooLarge)?;
-    Ok(tally.report(root, secret))
+    // One index node per level remains, and all their children are stored.
+    for node in chunker.builder.finish() {
+        on_stored(Job::index(node).store(chunks, plan, options.put).await?);
+    }
+    file.copies_mean = replicas as f64 / (file.chunks + file.parity + file.indexes) as f64;
+    Ok(file)
 }
 
-async fn store_one<C: Chunks>(
-    chunks: &C,
-    plan: Plan,
-    options: PutOptions,
-    job: Job,
-) -> Result<(Job, Stored<C::Address>), PutFileError> {
-    match put_with_retries(chunks, job.content, &job.bytes, options, plan.first_pause).await {
-        Ok(stored) => Ok((job, stored)),
-        Err(source) => Err(match job.part {
-            Part::Chunk { index, offset, .. } => PutFileError::Chunk {
-                index,
-                offset,
-                key: job.key,
-                source,
-            },
-            Part::Parity { stripe, index } => PutFileError::Parity {
-                stripe,
-                index,
-                key: job.key,
-                source,
-            },
-            Part::Index { level } => PutFileError::Index {
-                level,
-                key: job.key,
-                source,
-            },
-        }),
+impl<A> StoredFile<A> {
+    fn empty(secret: Option<Secret>) -> Self {
+        Self {
+            key: Key::default(),
+            bytes: 0,
+            secret,
+            chunks: 0,
+            parity: 0,
+            indexes: 0,
+            copies_min: usize::MAX,
+            copies_mean: 0.0,
+            record_bytes: 0,
+            stored_bytes: 0,
+            expires: UnixTime::from_secs(u64::MAX),
+            rpcs: 0,
+            holders_of_root: Vec::new(),
+        }
     }
+
+    /// Counts a stored record. The last one is the root; an empty file has one empty chunk.
+    fn add(&mut self, job: &Job, stored: Stored<A>) -> Progress {
+        match job.role {
+            Role::Chunk { length, .. } => {
+                self.chunks += 1;
+                self.bytes += length;
+            }
+            Role::Parity { .. } => self.parity += 1,
+            Role::Index { .. } => self.indexes += 1,
+        }
+        self.record_bytes += job.bytes.len() as u64;
+        self.stored_bytes += (job.bytes.len() * stored.copies()) as u64;
+        self.rpcs += u64::from(stored.effort.requests);
+        self.copies_min = self.copies_min.min(stored.copies());
+        self.expires = self.expires.min(stored.expires);
+        (self.key, self.holders_of_root) = (stored.key, stored.holders);
+        Progress {
+            bytes: self.bytes,
+            chunks: self.chunks,
+            rpcs: self.rpcs,
+            total: None,
+        }
+    }
+}
+
+/// A record to store.
+struct Job {
+    role: Role,
+    content: Content,
+    key: Key,
+    bytes: Bytes,
+}
+
+/// What a record is to its file.
+#[derive(Clone, Copy)]
+enum Role {
+    /// A data chunk with `length` bytes of the file, which begin at `offset`.
+    Chunk {
+        index: u64,
+        offset: u64,
+        length: u64,
+    },
+    Parity {
+        stripe: u64,
+        index: u64,
+    },
+    Index {
+        level: u8,
+    },
 }
 
 impl Job {
-    fn index(node: IndexNode) -> Self {
+    fn new(role: Role, content: Content, bytes: Bytes) -> Self {
         Self {
-            part: Part::Index { level: node.level },
-            content: Content::FileIndex,
-            key: node.key,
-            bytes: node.bytes,
+            role,
+            content,
+            key: immutable_key(content, &bytes),
+            bytes,
         }
+    }
+
+    fn index(node: IndexNode) -> Self {
+        Self::new(Role::Index { level: node.level }, Content::FileIndex, node.bytes)
+    }
+
+    async fn store<C: Chunks>(
+        self,
+        chunks: &C,
+        plan: Plan,
+        options: PutOptions,
+    ) -> Result<(Self, Stored<C::Address>), PutFileError> {
+        let key = self.key;
+        let stored = put_with_retries(chunks, self.content, &self.bytes, options, plan.first_pause).await;
+        let stored = stored.map_err(|source| match self.role {
+            Role::Chunk { index, offset, .. } => PutFileError::Chunk {
+                index,
+                offset,
+                key,
+                source,
+            },
+            Role::Parity { stripe, index } => PutFileError::Parity {
+                stripe,
+                index,
+                key,
+                source,
+            },
+            Role::Index { level } => PutFileError::Index { level, key, source },
+        })?;
+        Ok((self, stored))
     }
 }
 
+/// Splits the input into chunks and queues the records of the file.
+struct Chunker {
+    shape: Shape,
+    /// The shape of a short file: all replicas and no parity.
+    short_shape: Shape,
+    /// The error for a second chunk, if the values of the network are too small for the requested code.
+    second_chunk_error: Option<PutFileError>,
+    cipher: Option<Cipher>,
+    builder: TreeBuilder,
+    /// The chunk being read.
+    buffer: BytesMut,
+    /// Number of complete chunks.
+    chunks: u64,
+    /// The chunks of the current stripe. It ends when the next chunk is complete or the input ends.
+    stripe: Vec<(Key, Bytes)>,
+    /// The first chunks, held back until the file is longer than a short one.
+    held_back: Vec<Job>,
+    /// Records to store: at most the chunks of a short file and one more, the parity of a stripe, and one index node
+    /// per level.
+    queue: VecDeque<Job>,
+}
+
 impl Chunker {
-    fn new(long_shape: Result<Shape, PutFileError>, short_shape: Shape, cipher: Option<Cipher>) -> Self {
-        let (shape, second_chunk_error) = match long_shape {
-            Ok(shape) => (shape, None),
-            Err(error) => (short_shape, Some(error)),
-        };
-        let max_short_chunks = Code::max_short_chunks(shape.format().code);
-        Self {
+    fn new(limits: SizeLimits, options: FileOptions, secret: Option<&Secret>) -> Result<Self, PutFileError> {
+        let FileOptions { code, replicas, .. } = options;
+        let commitment = secret.map(Secret::commitment);
+        let short_shape = limits.shape(Format {
+            commitment,
+            ..Format::default()
+        });
+        let short_shape = short_shape.ok_or(PutFileError::TinyValues { code: None })?;
+        // In a network of small values, an index node may not hold a stripe of a wide code. A single chunk needs neither.
+        let long_shape = limits.shape(Format {
+            code,
+            commitment,
+            replicas,
+        });
+        let shape = long_shape.unwrap_or(short_shape);
+        Ok(Self {
             shape,
             short_shape,
-            max_short_chunks,
-            second_chunk_error,
-            cipher,
+            second_chunk_error: long_shape.is_none().then_some(PutFileError::TinyValues { code }),
+            cipher: secret.map(Cipher::new),
             builder: TreeBuilder::new(shape),
-            buffer: BytesMut::with_capacity(shape.chunk() as usize),
-            offset: 0,
+            buffer: BytesMut::with_capacity(shape.chunk as usize),
             chunks: 0,
             stripe: Vec::new(),
-            stripes: 0,
-            first: Vec::new(),
+            held_back: Vec::new(),
             queue: VecDeque::new(),
-        }
+        })
     }
 
     /// Free bytes in the current chunk.
-    fn missing(&self) -> usize {
+    fn free_bytes(&self) -> usize {
         self.shape.payload() as usize - self.buffer.len()
     }
 
     /// Completes the current chunk. `last` matters only for encryption.
     async fn end_chunk(&mut self, last: bool) -> Result<(), PutFileError> {
-        if self.chunks > 0
-            && let Some(error) = self.second_chunk_error.take()
-        {
+        let (shape, index) = (self.shape, self.chunks);
+        if let Some(error) = self.second_chunk_error.take_if(|_| index > 0) {
             return Err(error);
         }
-        if self.stripe.len() as u64 == self.shape.data() {
+        if self.stripe.len() as u64 == shape.data {
             self.end_stripe().await?;
         }
-        let empty = BytesMut::with_capacity(self.shape.chunk() as usize);
-        let mut bytes = std::mem::replace(&mut self.buffer, empty);
-        let content = bytes.len() as u64;
+        let mut bytes = std::mem::replace(&mut self.buffer, BytesMut::with_capacity(shape.chunk as usize));
+        let (offset, length) = (index * shape.payload(), bytes.len() as u64);
         if let Some(cipher) = &self.cipher {
-            cipher.encrypt(self.chunks, last, self.shape.payload() as usize, &mut bytes);
+            cipher.encrypt(index, last, shape.payload() as usize, &mut bytes);
         }
-        let bytes = bytes.freeze();
-        let of_chunks = self.shape.format().chunks();
-        let key = immutable_key(of_chunks, &bytes);
-        self.stripe.push((key, bytes.clone()));
-        let part = Part::Chunk {
-            index: self.chunks,
-            offset: self.offset,
-            content,
+        let role = Role::Chunk {
+            index,
+            offset,
+            length,
         };
-        let job = Job {
-            part,
-            content: of_chunks,
-            key,
-            bytes,
-        };
-        self.first.push(job);
-        if self.chunks >= self.max_short_chunks {
-            self.queue.extend(self.first.drain(..));
-        }
+        let job = Job::new(role, shape.format.chunks(), bytes.freeze());
+        self.stripe.push((job.key, job.bytes.clone()));
+        self.held_back.push(job);
         self.chunks += 1;
-        self.offset += content;
+        if self.chunks > Code::max_short_chunks(shape.format.code) {
+            self.queue.extend(self.held_back.drain(..));
+        }
         Ok(())
     }
 
     /// Completes the current stripe: computes its parity, if the file has a code, and adds it to the tree.
     async fn end_stripe(&mut self) -> Result<(), PutFileError> {
-        let stripe = std::mem::take(&mut self.stripe);
-        let data: Vec<(Key, u64)> = stripe
-            .iter()
-            .map(|(key, bytes)| (*key, bytes.len() as u64))
-            .collect();
+        let (format, stripe) = (self.shape.format, (self.chunks - 1) / self.shape.data);
+        let (data, chunks): (Vec<_>, Vec<_>) = (self.stripe.drain(..))
+            .map(|(key, bytes)| ((key, bytes.len() as u64), bytes))
+            .unzip();
         let mut parity = Vec::new();
-        if let Some(code) = self.shape.format().code {
-            let chunks: Vec<Bytes> = stripe.into_iter().map(|(_, bytes)| bytes).collect();
+        if let Some(code) = format.code {
             // This takes some milliseconds, which would block a thread of the runtime.
-            let made = tokio::task::spawn_blocking(move || code.encode(&chunks)).await;
-            for (bytes, index) in made
-                .map_err(|stopped| PutFileError::Read(stopped.into()))?
-                .into_iter()
-                .zip(0..)
-            {
-                let content = self.shape.format().chunks();
-                let key = immutable_key(content, &bytes);
-                let part = Part::Parity {
-                    stripe: self.stripes,
-                    index,
-                };
-                parity.push(key);
-                self.queue.push_back(Job {
-                    part,
-                    content,
-                    key,
-                    bytes,
-                });
+            let encoded = tokio::task::spawn_blocking(move || code.encode(&chunks)).await;
+            for (index, bytes) in (0..).zip(encoded.map_err(|error| PutFileError::Read(error.into()))?) {
+                let job = Job::new(Role::Parity { stripe, index }, format.chunks(), bytes);
+                parity.push(job.key);
+                self.queue.push_back(job);
             }
         }
-        self.stripes += 1;
         self.add_to_tree(&data, &parity)
     }
 
-    /// Adds a stripe to the tree.
     fn add_to_tree(&mut self, data: &[(Key, u64)], parity: &[Key]) -> Result<(), PutFileError> {
-        match self.builder.push(data, parity) {
-            Ok(complete) => {
-                self.queue.extend(complete.into_iter().map(Job::index));
-                Ok(())
-            }
-            Err(BuildError::Full | BuildError::Length) => Err(PutFileError::TooLarge),
-        }
+        let complete = self.builder.push(data, parity);
+        let complete = complete.map_err(|_| PutFileError::TooLarge)?;
+        self.queue.extend(complete.into_iter().map(Job::index));
+        Ok(())
     }
 
     /// Completes the last chunk and stripe at the end of the input.
@@ -358,72 +323,15 @@ impl Chunker {
         if encrypted || self.chunks == 0 || !self.buffer.is_empty() {
             self.end_chunk(encrypted).await?;
         }
-        if self.first.is_empty() {
+        if self.held_back.is_empty() {
             return self.end_stripe().await;
         }
-        self.shape = self.short_shape;
         self.builder = TreeBuilder::new(self.short_shape);
-        for mut job in std::mem::take(&mut self.first) {
-            job.content = self.short_shape.format().chunks();
-            job.key = immutable_key(job.content, &job.bytes);
+        for job in std::mem::take(&mut self.held_back) {
+            let job = Job::new(job.role, self.short_shape.format.chunks(), job.bytes);
             self.add_to_tree(&[(job.key, job.bytes.len() as u64)], &[])?;
             self.queue.push_back(job);
         }
         Ok(())
-    }
-}
-
-impl Tally {
-    fn new() -> Self {
-        Self {
-            done: Progress::default(),
-            parity: 0,
-            indexes: 0,
-            copies: 0,
-            copies_min: usize::MAX,
-            record_bytes: 0,
-            stored_bytes: 0,
-            expires: None,
-        }
-    }
-
-    fn count<A>(&mut self, done: &Job, stored: &Stored<A>) {
-        let bytes = done.bytes.len() as u64;
-        self.record_bytes += bytes;
-        self.stored_bytes += bytes * stored.copies() as u64;
-        match done.part {
-            Part::Chunk { content, .. } => {
-                self.done.chunks += 1;
-                self.done.bytes += content;
-            }
-            Part::Parity { .. } => self.parity += 1,
-            Part::Index { .. } => self.indexes += 1,
-        }
-        self.done.rpcs += u64::from(stored.effort.requests);
-        self.copies += stored.copies() as u64;
-        self.copies_min = self.copies_min.min(stored.copies());
-        self.expires = Some(
-            self.expires
-                .map_or(stored.expires, |first| first.min(stored.expires)),
-        );
-    }
-
-    fn report<A>(self, root: Stored<A>, secret: Option<Secret>) -> StoredFile<A> {
-        let records = self.done.chunks + self.parity + self.indexes;
-        StoredFile {
-            key: root.key,
-            bytes: self.done.bytes,
-            secret,
-            chunks: self.done.chunks,
-            parity: self.parity,
-            indexes: self.indexes,
-            copies_min: self.copies_min,
-            copies_mean: self.copies as f64 / records as f64,
-            record_bytes: self.record_bytes,
-            stored_bytes: self.stored_bytes,
-            expires: self.expires.unwrap_or(root.expires),
-            rpcs: self.done.rpcs,
-            holders_of_root: root.holders,
-        }
     }
 }

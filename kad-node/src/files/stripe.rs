@@ -5,29 +5,25 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, UnixTime};
 use tokio::sync::Semaphore;
 
 use super::chunks::{Chunks, get_with_retries, is_transient};
 use super::code::shard_length;
-use super::encryption::Cipher;
-use super::options::Repair;
 use super::part::PartialContent;
 use super::tree::{Position, Shape, Stripe};
-use super::{Code, GetFileError, Plan, Repaired};
+use super::{Code, FetchedFile, GetFileError, Plan, Repair};
 use crate::{NodeError, Value};
 
 /// Fetches the records of one file, with at most `plan.parallel` operations in flight.
 pub(super) struct Fetcher<'a, C> {
     pub(super) chunks: &'a C,
     pub(super) plan: Plan,
-    pub(super) shape: Shape,
     pub(super) upkeep: Option<Upkeep>,
     /// Limits the operations in flight. It is never closed, and it is fair, so records come in the order of the file.
     pub(super) permits: Semaphore,
-    /// The content of an earlier attempt, and the cipher if the file is encrypted.
-    pub(super) earlier: Option<(PartialContent, Option<Cipher>)>,
+    earlier: Option<PartialContent>,
 }
 
 /// What happens to records after they are fetched.
@@ -35,320 +31,252 @@ pub(super) struct Fetcher<'a, C> {
 pub(super) enum Upkeep {
     /// Records with too few replicas are stored again.
     Repair(Repair),
-    /// The same, and all records are added to this node's own.
+    /// The same, and all records are pinned.
     Pin(Repair),
 }
 
 /// A stripe of which all data chunks were fetched or restored.
 #[derive(Debug)]
 pub(super) struct FetchedStripe {
-    pub(super) stripe: Stripe,
-    /// Its data chunks, verified against their keys. Empty if the stripe was skipped because this node has it.
+    /// Its data chunks, verified against their keys. Empty if the stripe was skipped because it is already pinned.
     pub(super) chunks: Vec<(Key, Bytes)>,
-    pub(super) stats: FetchStats,
+    pub(super) totals: FetchedFile,
 }
 
-/// Statistics of fetched records.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct FetchStats {
-    pub(super) rpcs: u64,
-    pub(super) expires: UnixTime,
-    pub(super) restored: u64,
-    pub(super) repair: Repaired,
-}
-
-impl FetchStats {
-    pub(super) fn new() -> Self {
-        Self {
-            rpcs: 0,
-            expires: UnixTime::from_secs(u64::MAX),
-            restored: 0,
-            repair: Repaired::default(),
-        }
-    }
-
-    pub(super) fn count(&mut self, value: &Value) {
-        self.rpcs += u64::from(value.effort.requests);
-        self.expires = self.expires.min(value.expires);
-    }
-
-    pub(super) fn add(&mut self, other: &Self) {
-        self.rpcs += other.rpcs;
-        self.expires = self.expires.min(other.expires);
-        self.restored += other.restored;
-        self.repair.checked += other.repair.checked;
-        self.repair.stored += other.repair.stored;
-        self.repair.pinned += other.repair.pinned;
-        self.repair.failed += other.repair.failed;
-        self.repair.no_room += other.repair.no_room;
-    }
-}
-
-/// The pieces of a stripe found so far.
-struct StripePieces<'s> {
+/// The shards of a stripe that were found so far.
+struct Shards<'s> {
+    shape: Shape,
     stripe: &'s Stripe,
     /// Data chunks, then parity chunks.
-    pieces: Vec<Option<Bytes>>,
+    found: Vec<Option<Bytes>>,
     /// The last lookup that failed, as opposed to one that found nothing.
-    unanswered: Option<(Key, NodeError)>,
-    stats: FetchStats,
-}
-
-impl StripePieces<'_> {
-    /// Number of pieces still needed to restore the stripe.
-    fn needed(&self) -> usize {
-        self.stripe.data.len().saturating_sub(self.count())
-    }
-
-    fn count(&self) -> usize {
-        self.pieces.iter().flatten().count()
-    }
-
-    /// The positions within a range whose pieces are missing.
-    fn missing(&self, range: Range<usize>) -> Vec<usize> {
-        range
-            .filter(|position| self.pieces[*position].is_none())
-            .collect()
-    }
-}
-
-/// Result of the lookup of one piece.
-enum Lookup {
-    Found(Value),
-    NotFound,
-    Failed(Key, NodeError),
-}
-
-/// Attempts per lookup.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Attempts {
-    One,
-    Many,
+    last_error: Option<(Key, NodeError)>,
+    totals: FetchedFile,
 }
 
 impl<'a, C: Chunks> Fetcher<'a, C> {
-    pub(super) fn new(chunks: &'a C, plan: Plan, shape: Shape, upkeep: Option<Upkeep>) -> Self {
+    pub(super) fn new(
+        chunks: &'a C,
+        plan: Plan,
+        upkeep: Option<Upkeep>,
+        earlier: Option<PartialContent>,
+    ) -> Self {
         Self {
             chunks,
             plan,
-            shape,
             upkeep,
             permits: Semaphore::new(plan.parallel),
-            earlier: None,
+            earlier,
         }
     }
 
     /// Fetches an index node and maintains its replicas if requested.
-    pub(super) async fn index(&self, position: Position) -> Result<(Value, FetchStats), GetFileError> {
-        let Position {
-            key, offset, level, ..
-        } = position;
-        let permit = self.permits.acquire().await;
-        let found = get_with_retries(self.chunks, key, true, self.plan.first_pause).await;
-        drop(permit);
-        let value = found
+    pub(super) async fn index(&self, at: Position) -> Result<(Key, Bytes, FetchedFile), GetFileError> {
+        let (key, offset, level) = (at.key, at.offset, at.level);
+        let value = (self.get(key, true).await)
             .map_err(|source| GetFileError::Lookup { offset, key, source })?
             .ok_or(GetFileError::MissingIndex { level, offset, key })?;
         if value.content != Content::FileIndex {
             return Err(GetFileError::NoIndex { level, offset, key });
         }
-        let mut stats = FetchStats::new();
-        stats.count(&value);
-        let repaired = &mut stats.repair;
-        self.maintain(repaired, Content::FileIndex, &value.bytes, value.expires)
-            .await;
-        Ok((value, stats))
+        let totals = self.finish_record(&value).await;
+        Ok((key, value.bytes, totals))
+    }
+
+    /// Counts a fetched index node, or the only chunk of a file, and maintains its replicas if requested.
+    pub(super) async fn finish_record(&self, value: &Value) -> FetchedFile {
+        let mut totals = FetchedFile::empty();
+        match value.content {
+            Content::FileIndex => totals.indexes = 1,
+            Content::Plain(_) => (totals.chunks, totals.bytes) = (1, value.bytes.len() as u64),
+        }
+        totals.add_lookup(value);
+        totals.repair = self.maintain(value.content, &value.bytes, value.expires).await;
+        totals
     }
 
     /// Fetches the chunks of a stripe, restores missing ones, and maintains their replicas if requested.
-    pub(super) async fn stripe(&self, stripe: Stripe) -> Result<FetchedStripe, GetFileError> {
-        if let Some(Upkeep::Pin(_)) = self.upkeep
-            && self.is_pinned(&stripe).await
-        {
-            let mut stats = FetchStats::new();
-            stats.repair.checked = (stripe.data.len() + stripe.parity.len()) as u64;
-            let chunks = Vec::new();
-            return Ok(FetchedStripe {
-                stripe,
-                chunks,
-                stats,
-            });
-        }
-        let mut found = StripePieces {
-            stripe: &stripe,
-            pieces: vec![None; stripe.data.len() + stripe.parity.len()],
-            unanswered: None,
-            stats: FetchStats::new(),
+    pub(super) async fn stripe(&self, shape: Shape, stripe: Stripe) -> Result<FetchedStripe, GetFileError> {
+        let mut totals = FetchedFile {
+            bytes: stripe.data.iter().map(|position| position.length).sum(),
+            chunks: stripe.data.len() as u64,
+            parity: stripe.parity.len() as u64,
+            ..FetchedFile::empty()
         };
-        if let Some((earlier, cipher)) = &self.earlier {
-            for (piece, position) in found.pieces.iter_mut().zip(&stripe.data) {
-                *piece = earlier.chunk(position, self.shape, cipher.as_ref()).await;
+        if matches!(self.upkeep, Some(Upkeep::Pin(_))) && self.is_pinned(&stripe).await {
+            totals.repair.checked = stripe.len() as u64;
+            let chunks = Vec::new();
+            return Ok(FetchedStripe { chunks, totals });
+        }
+        let mut shards = Shards {
+            shape,
+            stripe: &stripe,
+            found: vec![None; stripe.len()],
+            last_error: None,
+            totals,
+        };
+        if let Some(earlier) = &self.earlier {
+            for (shard, position) in shards.found.iter_mut().zip(&stripe.data) {
+                *shard = earlier.chunk(position, shape).await;
             }
         }
-        match self.shape.format().code {
-            None => self.fetch(&mut found, 0..1, Attempts::Many, usize::MAX).await?,
-            Some(code) => self.fetch_enough(&mut found, code).await?,
+        match shape.format.code {
+            None => self.fetch(&mut shards, 0..1, true).await?,
+            Some(code) => self.fetch_enough(&mut shards, code).await?,
         }
-        let StripePieces {
-            pieces, mut stats, ..
-        } = found;
-        let data: Option<Vec<Bytes>> = pieces.into_iter().take(stripe.data.len()).collect();
+        let mut totals = shards.totals;
+        let data: Option<Vec<Bytes>> = shards.found.into_iter().take(stripe.data.len()).collect();
         let Some(data) = data else {
             let Position { key, offset, .. } = stripe.data[0];
-            let index = offset / self.shape.chunk();
+            let index = offset / shape.chunk;
             return Err(GetFileError::MissingChunk { index, offset, key });
         };
         if self.upkeep.is_some() {
-            self.maintain_stripe(&mut stats, &stripe, &data).await;
+            let maintaining = self.maintain_stripe(shape.format, &stripe, data.clone(), totals.expires);
+            totals.repair = maintaining.await;
         }
-        let keys = stripe.data.iter().map(|position| position.key);
-        Ok(FetchedStripe {
-            chunks: keys.zip(data).collect(),
-            stripe,
-            stats,
-        })
+        let chunks = stripe.keys().into_iter().zip(data).collect();
+        Ok(FetchedStripe { chunks, totals })
     }
 
-    /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing pieces with retries,
+    /// Looks up the data chunks once, then as many parity chunks as are missing, then all missing shards with retries,
     /// until there are enough. Fetching existing parity is faster than retrying for a chunk that is lost.
-    async fn fetch_enough(&self, found: &mut StripePieces<'_>, code: Code) -> Result<(), GetFileError> {
-        let stripe = found.stripe;
+    async fn fetch_enough(&self, shards: &mut Shards<'_>, code: Code) -> Result<(), GetFileError> {
+        let stripe = shards.stripe;
         let data = stripe.data.len();
-        let all = found.pieces.len();
-        self.fetch(found, 0..data, Attempts::One, usize::MAX).await?;
+        self.fetch(shards, 0..data, false).await?;
         let mut asked = data;
-        while found.needed() > 0 && asked < all {
-            let next = all.min(asked + found.needed());
-            self.fetch(found, asked..next, Attempts::One, usize::MAX).await?;
+        while shards.needed() > 0 && asked < stripe.len() {
+            let next = stripe.len().min(asked + shards.needed());
+            self.fetch(shards, asked..next, false).await?;
             asked = next;
         }
-        if found.needed() > 0 {
-            found.unanswered = None;
-            self.fetch(found, 0..all, Attempts::Many, data).await?;
+        if shards.needed() > 0 {
+            shards.last_error = None;
+            self.fetch(shards, 0..stripe.len(), true).await?;
         }
-        if found.needed() > 0 {
-            let offset = stripe.data[0].offset;
-            return Err(match found.unanswered.take() {
-                Some((key, source)) => GetFileError::Lookup { offset, key, source },
-                None => GetFileError::LostStripe {
-                    stripe: stripe.number,
-                    offset,
-                    found: found.count(),
-                    needed: data,
-                },
-            });
+        if shards.needed() == 0 {
+            return shards.restore(code).await;
         }
-        match found.missing(0..data).is_empty() {
-            true => Ok(()),
-            false => self.restore(found, code).await,
-        }
-    }
-
-    /// Looks up the missing pieces of a range, until `enough` pieces are there.
-    async fn fetch(
-        &self,
-        found: &mut StripePieces<'_>,
-        range: Range<usize>,
-        attempts: Attempts,
-        enough: usize,
-    ) -> Result<(), GetFileError> {
-        let stripe = found.stripe;
-        let missing = found.missing(range).into_iter();
-        let mut lookups: FuturesUnordered<_> = missing
-            .map(|position| self.look_up(stripe, position, attempts))
-            .collect();
-        while found.count() < enough
-            && let Some(answer) = lookups.next().await
-        {
-            match answer? {
-                (position, Lookup::Found(value)) => {
-                    found.stats.count(&value);
-                    found.pieces[position] = Some(value.bytes);
-                }
-                (_, Lookup::NotFound) => {}
-                (_, Lookup::Failed(key, error)) => found.unanswered = Some((key, error)),
-            }
-        }
-        Ok(())
-    }
-
-    /// Looks up one piece of a stripe and checks its type and length.
-    async fn look_up(
-        &self,
-        stripe: &Stripe,
-        position: usize,
-        attempts: Attempts,
-    ) -> Result<(usize, Lookup), GetFileError> {
-        let first = stripe.data[0];
-        let (key, offset, length) = match stripe.data.get(position) {
-            Some(chunk) => (chunk.key, chunk.offset, chunk.length),
-            None => {
-                let key = stripe.parity[position - stripe.data.len()];
-                (key, first.offset, shard_length(first.length as usize) as u64)
-            }
-        };
-        let permit = self.permits.acquire().await;
-        let answer = match attempts {
-            Attempts::One => self.chunks.get(key).await,
-            Attempts::Many => get_with_retries(self.chunks, key, true, self.plan.first_pause).await,
-        };
-        drop(permit);
-        let has_parity = !stripe.parity.is_empty();
-        let value = match answer {
-            Ok(Some(value)) => value,
-            Ok(None) => return Ok((position, Lookup::NotFound)),
-            // Other pieces may restore this one.
-            Err(error) if has_parity && is_transient(&error) => {
-                return Ok((position, Lookup::Failed(key, error)));
-            }
-            Err(source) => return Err(GetFileError::Lookup { offset, key, source }),
-        };
-        let actual = match value.content {
-            Content::Plain(_) if value.bytes.len() as u64 == length => {
-                return Ok((position, Lookup::Found(value)));
-            }
-            Content::Plain(_) => format!("{} bytes", value.bytes.len()),
-            Content::FileIndex => "an index".to_owned(),
-        };
-        Err(match position < stripe.data.len() {
-            true => GetFileError::WrongChunk {
-                index: offset / self.shape.chunk(),
+        let offset = stripe.data[0].offset;
+        Err(match shards.last_error.take() {
+            Some((key, source)) => GetFileError::Lookup { offset, key, source },
+            None => GetFileError::LostStripe {
+                stripe: stripe.number,
                 offset,
-                key,
-                expected: length,
-                found: actual,
+                found: data - shards.needed(),
+                needed: data,
             },
-            false => bad_parity(stripe),
         })
     }
 
-    /// Restores the missing data chunks from the pieces found.
-    async fn restore(&self, found: &mut StripePieces<'_>, code: Code) -> Result<(), GetFileError> {
-        let stripe = found.stripe;
-        let pieces = found.pieces.clone();
-        let (count, length) = (stripe.data.len(), shard_length(stripe.data[0].length as usize));
-        // This takes some milliseconds, which would block a thread of the runtime.
-        let restoring = tokio::task::spawn_blocking(move || {
-            let (data, parity) = pieces.split_at(count);
-            code.restore(data, parity, length)
-        });
-        let restored = restoring.await.ok().flatten().ok_or_else(|| bad_parity(stripe))?;
-        for (position, mut bytes) in restored {
-            let Position { key, length, .. } = stripe.data[position];
-            bytes.truncate(length as usize);
-            if immutable_key(self.shape.format().chunks(), &bytes) != key {
-                return Err(bad_parity(stripe));
+    /// Looks up the missing shards of a range in parallel, until there are enough to restore the stripe.
+    async fn fetch(
+        &self,
+        shards: &mut Shards<'_>,
+        range: Range<usize>,
+        retry: bool,
+    ) -> Result<(), GetFileError> {
+        let mut lookups = FuturesUnordered::new();
+        for index in range {
+            if shards.found[index].is_none() {
+                let key = shards.position(index).key;
+                lookups.push(async move { (index, self.get(key, retry).await) });
             }
-            found.pieces[position] = Some(bytes);
-            found.stats.restored += 1;
+        }
+        while shards.needed() > 0
+            && let Some((index, result)) = lookups.next().await
+        {
+            shards.insert(index, result)?;
         }
         Ok(())
+    }
+
+    async fn get(&self, key: Key, retry: bool) -> Result<Option<Value>, NodeError> {
+        let _permit = self.permits.acquire().await;
+        match retry {
+            true => get_with_retries(self.chunks, key, true, self.plan.first_pause).await,
+            false => self.chunks.get(key).await,
+        }
     }
 }
 
-fn bad_parity(stripe: &Stripe) -> GetFileError {
-    GetFileError::BadParity {
-        stripe: stripe.number,
-        offset: stripe.data[0].offset,
+impl Shards<'_> {
+    /// Number of shards still needed to restore the stripe.
+    fn needed(&self) -> usize {
+        let found = self.found.iter().flatten().count();
+        self.stripe.data.len().saturating_sub(found)
+    }
+
+    /// Key, offset and length of a shard. Parity chunks have the offset of their stripe.
+    fn position(&self, index: usize) -> Position {
+        let Stripe { data, parity, .. } = self.stripe;
+        data.get(index).copied().unwrap_or_else(|| Position {
+            key: parity[index - data.len()],
+            length: shard_length(data[0].length as usize) as u64,
+            ..data[0]
+        })
+    }
+
+    /// Takes the result of the lookup of a shard, and checks its type and length.
+    fn insert(&mut self, index: usize, result: Result<Option<Value>, NodeError>) -> Result<(), GetFileError> {
+        let at = self.position(index);
+        let (key, offset) = (at.key, at.offset);
+        let value = match result {
+            Ok(Some(value)) => value,
+            Ok(None) => return Ok(()),
+            // Other shards may restore this one.
+            Err(error) if !self.stripe.parity.is_empty() && is_transient(&error) => {
+                self.last_error = Some((key, error));
+                return Ok(());
+            }
+            Err(source) => return Err(GetFileError::Lookup { offset, key, source }),
+        };
+        let found = match value.content {
+            Content::Plain(_) if value.bytes.len() as u64 == at.length => {
+                self.totals.add_lookup(&value);
+                self.found[index] = Some(value.bytes);
+                return Ok(());
+            }
+            _ if index >= self.stripe.data.len() => return Err(self.bad_parity()),
+            Content::Plain(_) => format!("{} bytes", value.bytes.len()),
+            Content::FileIndex => "an index".to_owned(),
+        };
+        Err(GetFileError::WrongChunk {
+            index: offset / self.shape.chunk,
+            offset,
+            key,
+            expected: at.length,
+            found,
+        })
+    }
+
+    /// Restores the missing data chunks from the shards found.
+    async fn restore(&mut self, code: Code) -> Result<(), GetFileError> {
+        let data = &self.stripe.data;
+        let (count, length) = (data.len(), shard_length(data[0].length as usize));
+        if self.found[..count].iter().all(Option::is_some) {
+            return Ok(());
+        }
+        let found = self.found.clone();
+        // This takes some milliseconds, which would block a thread of the runtime.
+        let restoring = move || code.restore(&found[..count], &found[count..], length);
+        let restored = tokio::task::spawn_blocking(restoring).await.ok().flatten();
+        for (index, mut bytes) in restored.ok_or_else(|| self.bad_parity())? {
+            bytes.truncate(data[index].length as usize);
+            if immutable_key(self.shape.format.chunks(), &bytes) != data[index].key {
+                return Err(self.bad_parity());
+            }
+            self.found[index] = Some(bytes);
+            self.totals.restored += 1;
+        }
+        Ok(())
+    }
+
+    fn bad_parity(&self) -> GetFileError {
+        GetFileError::BadParity {
+            stripe: self.stripe.number,
+            offset: self.stripe.data[0].offset,
+        }
     }
 }

@@ -3,103 +3,63 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kad_core::{Key, ReplicaClass};
+use kad_core::Key;
 
-use super::Code;
-use super::tree::{SizeLimits, Step, TreeReader, children};
+use super::tree::{Format, SizeLimits, Step, TreeReader};
 
-/// Size and format of a file, computed from its root.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Survey {
-    pub(crate) chunks: u64,
-    pub(crate) parity: u64,
-    pub(crate) indexes: u64,
-    /// Bytes of its data chunks.
-    pub(crate) bytes: u64,
-    pub(crate) is_encrypted: bool,
-    pub(crate) code: Option<Code>,
-    /// The replica class of its chunks.
-    pub(crate) replicas: ReplicaClass,
-}
-
-/// The records of a file, as far as its index nodes are on this disk.
+/// A file, as far as its index nodes are on this disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tree {
-    pub(crate) survey: Survey,
+pub(super) struct Tree {
+    pub(super) format: Format,
+    /// Bytes of its data chunks.
+    pub(super) bytes: u64,
+    /// Number of its data chunks, parity chunks and index nodes, computed from the root.
+    pub(super) positions: u64,
     /// The distinct keys of its records.
-    pub(crate) keys: BTreeSet<Key>,
+    pub(super) keys: BTreeSet<Key>,
     /// Whether all index nodes are on this disk, so that `keys` is complete.
-    pub(crate) is_complete: bool,
+    pub(super) is_complete: bool,
 }
 
-/// Reads the tree below a root, with index nodes from `index`. `None` if `root` is not a valid root in a network with
-/// this largest value.
-///
-/// A malicious tree may name one index node at a thousand positions, and that node another, so that five records
-/// describe more chunks than exist. Therefore each index node is read once, and the effort is limited by the index
-/// nodes on this disk. Its content at other positions follows from the first.
-pub(crate) fn survey(
-    key: Key,
-    root: &Bytes,
-    max_value: usize,
-    mut index: impl FnMut(Key) -> Option<Bytes>,
-) -> Option<Tree> {
-    let mut reader = TreeReader::new(root, SizeLimits::of_network(max_value)).ok()?;
-    let (shape, bytes) = (reader.shape(), reader.total());
-    let chunks = bytes.div_ceil(shape.chunk());
-    let stripes = chunks.div_ceil(shape.data());
-    let format = shape.format();
-    let mut survey = Survey {
-        chunks,
-        parity: stripes * shape.parity(),
-        indexes: 0,
-        bytes,
-        is_encrypted: format.commitment.is_some(),
-        code: format.code,
-        replicas: format.replicas,
-    };
-    let mut nodes = stripes.div_ceil(shape.stripes());
-    for level in 2.. {
-        survey.indexes += nodes;
-        if nodes <= 1 {
-            break;
-        }
-        nodes = nodes.div_ceil(shape.most_children(level));
-    }
-    let mut keys = BTreeSet::from([key]);
-    let mut opened: BTreeMap<Key, (u8, u64)> = BTreeMap::new();
-    let is_complete = loop {
-        match reader.step() {
-            Step::Stripe(stripe) => {
-                keys.extend(stripe.data.iter().map(|position| position.key));
-                keys.extend(stripe.parity);
-            }
-            Step::Index(position) => {
-                keys.insert(position.key);
-                let size = (position.level, position.length);
-                match opened.insert(position.key, size) {
-                    Some(before) if before == size => reader.skip(),
-                    // One node cannot be valid for two levels or totals.
-                    Some(_) => break false,
-                    None => match index(position.key).map(|bytes| reader.open(&bytes)) {
-                        Some(Ok(())) => {}
+impl Tree {
+    /// Reads the tree below a root, with index nodes from `index`. `None` if `root` is invalid.
+    ///
+    /// A malicious tree may name one index node at a thousand positions, and that node another, so that five records
+    /// describe more chunks than exist. Therefore each index node is read once, and the work is limited by the index
+    /// nodes on this disk.
+    pub(super) fn read(
+        key: Key,
+        root: &Bytes,
+        limits: SizeLimits,
+        mut index: impl FnMut(Key) -> Option<Bytes>,
+    ) -> Option<Self> {
+        let mut reader = TreeReader::new(root, limits).ok()?;
+        let mut keys = BTreeSet::from([key]);
+        let mut opened: BTreeMap<Key, (u8, u64)> = BTreeMap::new();
+        let is_complete = loop {
+            match reader.step() {
+                Step::Stripe(stripe) => keys.extend(stripe.keys()),
+                Step::Index(position) => {
+                    keys.insert(position.key);
+                    let size = (position.level, position.length);
+                    match opened.insert(position.key, size) {
+                        Some(before) if before == size => reader.skip(),
+                        None if index(position.key).is_some_and(|bytes| reader.open(&bytes).is_ok()) => {}
+                        // The node is missing or invalid. One node cannot be valid for two levels or totals.
                         _ => break false,
-                    },
+                    }
                 }
+                Step::Done => break true,
             }
-            Step::Done => break true,
-        }
-    };
-    Some(Tree {
-        survey,
-        keys,
-        is_complete,
-    })
-}
-
-/// The keys of the index nodes that an index node lists. Those are not roots of files themselves.
-pub(crate) fn indexes_below(index: &Bytes, max_value: usize) -> Vec<Key> {
-    children(index, SizeLimits::of_network(max_value))
+        };
+        Some(Self {
+            format: reader.shape.format,
+            bytes: reader.total,
+            positions: reader.shape.children(1, reader.total) + reader.shape.index_nodes(reader.total),
+            keys,
+            is_complete,
+        })
+    }
 }
 
 #[cfg(test)]
@@ -108,48 +68,50 @@ mod tests {
 
     use kad_core::record::{Content, immutable_key};
 
-    use super::super::tree::{Format, MAX_CHILDREN, MAX_CHUNK, MAX_LEVEL, Root, TreeBuilder, node};
+    use super::super::tree::{MAX_CHILDREN, MAX_CHUNK, MAX_LEVEL, TreeBuilder, children, node};
     use super::*;
 
-    /// A largest value so small that trees are deep.
-    const MAX_VALUE: usize = 150;
+    /// Values so small that trees are deep.
+    fn limits() -> SizeLimits {
+        SizeLimits::of_network(150)
+    }
 
     #[test]
-    fn a_survey_counts_all_records_and_is_incomplete_if_an_index_node_is_missing() {
+    fn a_tree_counts_all_records_and_is_incomplete_if_an_index_node_is_missing() {
         for count in [1, 4, 5, 100] {
-            let shape = SizeLimits::of_network(MAX_VALUE)
-                .shape(Format::default())
-                .unwrap();
+            let shape = limits().shape(Format::default()).unwrap();
             let mut builder = TreeBuilder::new(shape);
             let mut nodes = HashMap::new();
             for number in 0..count + 1 {
-                let data = [(Key::from_limbs([0, 0, 0, number]), shape.chunk())];
+                let data = [(Key::from_limbs([0, 0, 0, number]), shape.chunk)];
                 let complete = builder.push(&data, &[]).unwrap();
                 nodes.extend(complete.into_iter().map(|node| (node.key, node.bytes)));
             }
-            let (rest, Root::Index(root)) = builder.finish().unwrap() else {
-                panic!("{count} chunks have a root");
-            };
+            let mut rest = builder.finish();
+            let root = rest.pop().unwrap();
             nodes.extend(rest.into_iter().map(|node| (node.key, node.bytes)));
             let get = |key: Key| nodes.get(&key).cloned();
-            let tree = survey(root.key, &root.bytes, MAX_VALUE, get).unwrap();
-            let (whole, keys) = (tree.survey, tree.keys);
+            let tree = Tree::read(root.key, &root.bytes, limits(), get).unwrap();
+            let size = |tree: &Tree| (tree.format, tree.bytes, tree.positions);
             assert!(tree.is_complete);
-            assert_eq!((whole.chunks, whole.indexes), (count + 1, nodes.len() as u64 + 1));
-            assert_eq!(keys.len() as u64, whole.chunks + whole.indexes);
-            let mut below: BTreeSet<Key> = indexes_below(&root.bytes, MAX_VALUE).into_iter().collect();
+            assert_eq!(
+                (shape.children(1, tree.bytes), shape.index_nodes(tree.bytes)),
+                (count + 1, nodes.len() as u64 + 1)
+            );
+            assert_eq!(tree.keys.len() as u64, tree.positions);
+            let mut below: BTreeSet<Key> = children(&root.bytes, limits()).into_iter().collect();
             nodes
                 .values()
-                .for_each(|node| below.extend(indexes_below(node, MAX_VALUE)));
+                .for_each(|node| below.extend(children(node, limits())));
             assert!(nodes.keys().all(|key| below.contains(key)) && !below.contains(&root.key));
             if !nodes.is_empty() {
-                let cut = survey(root.key, &root.bytes, MAX_VALUE, |_| None).unwrap();
-                assert!(cut.survey == whole && cut.keys.len() < keys.len() && !cut.is_complete);
+                let cut = Tree::read(root.key, &root.bytes, limits(), |_| None).unwrap();
+                assert!(size(&cut) == size(&tree) && cut.keys.len() < tree.keys.len() && !cut.is_complete);
             }
         }
         let none = Bytes::from_static(b"no index");
-        assert_eq!(survey(Key::default(), &none, MAX_VALUE, |_| None), None);
-        assert!(indexes_below(&none, MAX_VALUE).is_empty());
+        assert_eq!(Tree::read(Key::default(), &none, limits(), |_| None), None);
+        assert!(children(&none, limits()).is_empty());
     }
 
     #[test]
@@ -165,34 +127,33 @@ mod tests {
             nodes.insert(below, bytes);
         }
         let mut read = 0;
-        let tree = survey(below, &nodes[&below], 64 * 1024, |key| {
+        let tree = Tree::read(below, &nodes[&below], SizeLimits::of_network(64 * 1024), |key| {
             read += 1;
             assert!(read < 100, "an index node is read repeatedly");
             nodes.get(&key).cloned()
         });
         let tree = tree.unwrap();
-        assert_eq!(tree.survey.chunks, MAX_CHILDREN.pow(4));
+        let positions = (0..=4).map(|level| MAX_CHILDREN.pow(level));
+        assert_eq!(tree.positions, positions.sum::<u64>());
         assert!(tree.is_complete && tree.keys.len() == 5 && read == 3);
     }
 
     #[test]
     fn a_tree_with_one_index_node_at_positions_of_two_sizes_is_incomplete() {
-        let shape = SizeLimits::of_network(MAX_VALUE)
-            .shape(Format::default())
-            .unwrap();
+        let shape = limits().shape(Format::default()).unwrap();
         let fan = shape.most_children(1);
         let leaf = node(
             Format::default(),
             1,
-            fan * shape.chunk(),
+            fan * shape.chunk,
             &[7; 32].repeat(fan as usize),
         );
         let key = immutable_key(Content::FileIndex, &leaf);
         // The second position has space for one chunk.
-        let total = (fan + 1) * shape.chunk();
+        let total = (fan + 1) * shape.chunk;
         let root = node(Format::default(), 2, total, &key.to_bytes().repeat(2));
         let root_key = immutable_key(Content::FileIndex, &root);
-        let tree = survey(root_key, &root, MAX_VALUE, |_| Some(leaf.clone())).unwrap();
+        let tree = Tree::read(root_key, &root, limits(), |_| Some(leaf.clone())).unwrap();
         assert!(!tree.is_complete);
     }
 }

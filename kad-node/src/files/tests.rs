@@ -17,13 +17,13 @@ use kad_core::Key;
 use kad_core::ReplicaClass;
 use kad_core::record::{Content, immutable_key};
 use proptest::prelude::*;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::faulty::Map;
 use super::tree::shape::tests::limits;
 use super::{
-    ATTEMPTS, FetchOptions, FetchedFile, FileOptions, GetFileError, Plan, Progress, PutFileError, StoredFile,
-    get, put,
+    ATTEMPTS, FetchOptions, FetchedFile, FileOptions, GetFileError, Plan, Progress, PutFileError, Reference,
+    StoredFile, get, put,
 };
 
 /// Bytes of a chunk. It is smaller than an index node with two keys, which should not matter.
@@ -71,9 +71,20 @@ async fn store(map: &Map, bytes: &[u8]) -> Result<StoredFile<u32>, PutFileError>
     put::store(map, plan(4), plain(), None, Pipe(bytes), |_| ()).await
 }
 
+async fn fetch_with(
+    map: &Map,
+    plan: Plan,
+    options: FetchOptions,
+    file: &Reference,
+    sink: impl AsyncWrite + Unpin + Send,
+    progress: impl FnMut(Progress) + Send,
+) -> Result<FetchedFile, GetFileError> {
+    get::fetch(map, plan, options, file, None, sink, progress).await
+}
+
 async fn fetch(map: &Map, key: Key) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = get::fetch(
+    let fetched = fetch_with(
         map,
         plan(4),
         FetchOptions::default(),
@@ -150,7 +161,7 @@ proptest! {
 
             map.calls.lock().unwrap().most_in_flight = 0;
             let (mut sink, mut seen) = (Vec::new(), Vec::new());
-            get::fetch(&map, plan(parallel), FetchOptions::default(), &stored.key.into(), &mut sink, |at| seen.push(at)).await.unwrap();
+            fetch_with(&map, plan(parallel), FetchOptions::default(), &stored.key.into(), &mut sink, |at| seen.push(at)).await.unwrap();
             prop_assert!(map.most_in_flight() <= parallel);
             prop_assert!(sink == bytes);
             let total = Some(bytes.len() as u64);
@@ -304,7 +315,7 @@ async fn a_file_above_the_size_limit_is_refused_after_only_its_root_is_fetched()
         let key = store(&map, &contents(length)).await.unwrap().key;
         map.calls.lock().unwrap().gets = 0;
         let mut sink = Vec::new();
-        let error = get::fetch(
+        let error = fetch_with(
             &map,
             plan(4),
             FetchOptions::default().max_bytes(length - 1),
@@ -333,7 +344,7 @@ async fn read_errors_of_the_source_and_write_errors_of_the_sink_are_reported_as_
     let key = store(&map, &contents(20 * CHUNK)).await.unwrap().key;
     let (reader, writer) = tokio::io::duplex(16);
     drop(reader);
-    let error = get::fetch(
+    let error = fetch_with(
         &map,
         plan(4),
         FetchOptions::default(),
@@ -416,7 +427,11 @@ async fn a_file_larger_than_the_disk_is_refused_before_anything_is_written() {
     let root = [&header[..], &[7; 64]].concat();
     let key = immutable_key(Content::FileIndex, &root);
     map.replace(key, Content::FileIndex, root);
-    let (plan, target) = (Plan::new(1 << 16, 4), directory.path().join("film"));
+    let plan = Plan {
+        limits: super::tree::SizeLimits::of_network(1 << 16),
+        ..plan(4)
+    };
+    let target = directory.path().join("film");
     let fetched = get::fetch_to(&map, plan, FetchOptions::default(), &key.into(), &target, |_| ()).await;
     assert!(
         matches!(fetched, Err(GetFileError::DiskFull { bytes, .. }) if bytes == total),

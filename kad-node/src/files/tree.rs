@@ -45,7 +45,7 @@ pub(super) mod shape;
 
 use kad_core::ID_BYTES;
 
-pub(super) use self::builder::{BuildError, Node, Root, TreeBuilder};
+pub(super) use self::builder::{Node, TreeBuilder};
 use self::index::Index;
 pub(super) use self::reader::{Position, Step, Stripe, TreeReader};
 pub(super) use self::shape::{Format, Shape, SizeLimits};
@@ -65,10 +65,7 @@ const HEADER: usize = 14;
 /// The keys of the index nodes that an index node lists; none at level 1 or if it is invalid.
 pub(super) fn children(index: &bytes::Bytes, limits: SizeLimits) -> Vec<kad_core::Key> {
     match Index::parse(index, limits) {
-        Ok(index) if index.level > 1 => (0..)
-            .map_while(|position| index.child(position))
-            .map(|(key, _)| key)
-            .collect(),
+        Ok(index) if index.level > 1 => (0..).map_while(|position| index.key(position)).collect(),
         _ => Vec::new(),
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use kad_core::outcome::Pong;
 use kad_core::record::Content;
-use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, Verdict, outcome};
+use kad_core::{Contact, Key, NodeId, PublicKey, QueryId, QueryStats, Record, UnixTime, outcome};
 
 /// The nodes nearest to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,14 +53,14 @@ pub struct Value {
 }
 
 impl Value {
-    /// Reads an immutable record.
-    pub(super) fn of(record: &Record, effort: QueryStats) -> Self {
-        Self {
+    /// The value that a lookup has found, if any.
+    pub(super) fn of(records: &[Record], effort: QueryStats) -> Option<Self> {
+        records.first().map(|record| Self {
             bytes: record.value(),
             content: record.content(),
             expires: record.expiry(),
             effort,
-        }
+        })
     }
 }
 
@@ -76,13 +76,11 @@ pub struct Stored<A> {
     pub local: bool,
     /// Number of nodes that refused the record.
     pub refused: usize,
-    /// Answer of this node's own store, if the record was to be kept there. Already checked when a put succeeds.
-    pub(crate) pinned: Option<Verdict>,
     /// The version, for a mutable record.
     pub seq: u64,
-    /// When it ends.
+    /// When it expires.
     pub expires: UnixTime,
-    /// Requests and time until then.
+    /// Requests and time until the put succeeded.
     pub effort: QueryStats,
     /// The id of the write in [`Node::events`](super::Node::events). If the put succeeded before all of the nearest
     /// nodes had answered, an [`Event::Placed`](kad_core::Event::Placed) with this id reports the final result.
@@ -107,7 +105,7 @@ pub struct Mutable {
     pub seq: u64,
     /// Its owner.
     pub owner: PublicKey,
-    /// When it ends.
+    /// When it expires.
     pub expires: UnixTime,
     /// Number of holders that answered. Some may have had an older version.
     pub holders: usize,
@@ -128,7 +126,7 @@ pub struct Provider<A = kad_net::quic::QuicAddress> {
     pub public_key: PublicKey,
     /// The payload that the provider's application added.
     pub payload: Bytes,
-    /// When the announcement ends.
+    /// When the announcement expires.
     pub expires: UnixTime,
 }
 

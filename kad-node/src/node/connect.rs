@@ -29,7 +29,7 @@ const CACHE_DURATION: Duration = Duration::from_secs(60);
 /// Peer records in the cache. When it is full, the one that was read first is dropped.
 const MAX_PEER_RECORDS: usize = 256;
 
-/// Timeout for a peer in the local network.
+/// Timeout for dialling a peer in the local network.
 const NEAR: Duration = Duration::from_secs(1);
 
 /// How often the peer record of a connected peer is read while there is no path to it: a dozen times until the
@@ -191,16 +191,16 @@ impl PeerRecords {
         (now.saturating_duration_since(*read) < CACHE_DURATION).then(|| found.clone())
     }
 
-    fn forget(&mut self, id: &NodeId) {
+    fn remove(&mut self, id: &NodeId) {
         self.0.remove(id);
     }
 
-    fn note(&mut self, id: NodeId, now: Instant, found: Found) {
-        if self.0.len() >= MAX_PEER_RECORDS && !self.0.contains_key(&id) {
-            let oldest = self.0.iter().min_by_key(|(_, (read, _))| *read);
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
-                self.0.remove(&oldest);
-            }
+    fn insert(&mut self, id: NodeId, now: Instant, found: Found) {
+        if self.0.len() >= MAX_PEER_RECORDS
+            && !self.0.contains_key(&id)
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (read, _))| *read)
+        {
+            self.0.remove(&oldest);
         }
         self.0.insert(id, (now, found));
     }
@@ -240,8 +240,8 @@ impl Node<QuicAddress> {
                 reached => return Ok(self.follow(applications, reached?)),
             }
         }
-        applications.peer_records().forget(&peer);
-        let mut looking_up = std::pin::pin!(self.found(applications, peer));
+        applications.peer_records().remove(&peer);
+        let mut looking_up = std::pin::pin!(self.resolve(applications, peer));
         let answers = std::pin::pin!(self.answers_at(peer, address));
         let found = match select(answers, &mut looking_up).await {
             Either::Left((Some(contact), _)) => {
@@ -265,7 +265,7 @@ impl Node<QuicAddress> {
         let connection = applications.connect(peer, &found, protocol).await;
         if connection.is_err() {
             // Do not cache addresses that do not work.
-            applications.peer_records().forget(&peer);
+            applications.peer_records().remove(&peer);
         }
         Ok(self.follow(applications, connection?))
     }
@@ -290,7 +290,7 @@ impl Node<QuicAddress> {
         if peer == self.id() {
             return Err(quic::ConnectError::Ourselves.into());
         }
-        Ok(self.found(applications, peer).await?.peer_record)
+        Ok(self.resolve(applications, peer).await?.peer_record)
     }
 
     /// Accepts the connections that peers open for this protocol, until the listener is dropped.
@@ -302,11 +302,8 @@ impl Node<QuicAddress> {
     }
 
     fn applications(&self) -> Result<&Applications, ConnectError> {
-        self.inner
-            .transport
-            .applications
-            .as_ref()
-            .ok_or(ConnectError::NoQuic)
+        let applications = self.inner.transport.applications.as_ref();
+        applications.ok_or(ConnectError::NoQuic)
     }
 
     /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
@@ -340,7 +337,7 @@ impl Node<QuicAddress> {
     }
 
     /// The addresses of a peer, from the cache or from a lookup.
-    async fn found(&self, applications: &Applications, peer: NodeId) -> Result<Found, ConnectError> {
+    async fn resolve(&self, applications: &Applications, peer: NodeId) -> Result<Found, ConnectError> {
         if let Some(known) = applications.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
@@ -351,20 +348,20 @@ impl Node<QuicAddress> {
         let found = found?;
         applications
             .peer_records()
-            .note(peer, Instant::now(), found.clone());
+            .insert(peer, Instant::now(), found.clone());
         Ok(found)
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
     async fn look_for(&self, applications: &Applications, id: NodeId) -> Result<Found, ConnectError> {
-        let heard = (applications.neighbour_addresses)(&id);
+        let local = (applications.neighbour_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
             Ok((outcome::Located { closest, peer_record }, _)) => {
                 (closest.into_iter().find(|contact| contact.id == id), peer_record)
             }
             // Without a route to the internet, mDNS may still find the peer.
-            Err(_) if !heard.is_empty() => (None, None),
+            Err(_) if !local.is_empty() => (None, None),
             Err(error) => return Err(error.into()),
         };
         // This node's own store may have a record that has been denied since.
@@ -372,7 +369,7 @@ impl Node<QuicAddress> {
         let written = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
         let has_stopped = written.as_ref().is_some_and(PeerRecord::is_nowhere);
         let hosts = hosts(contact.as_ref());
-        let peer_record = completed(written.unwrap_or_default(), contact, &heard);
+        let peer_record = completed(written.unwrap_or_default(), contact, &local);
         match (peer_record.is_nowhere(), has_stopped) {
             (true, true) => Err(ConnectError::Stopped { id }),
             (true, false) => Err(ConnectError::NotFound { id }),
@@ -391,9 +388,9 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
         let Ok(applications) = node.applications() else {
             return;
         };
-        applications.peer_records().forget(&peer);
+        applications.peer_records().remove(&peer);
         // A failed lookup is repeated in the next round.
-        if let Ok(found) = node.found(applications, peer).await {
+        if let Ok(found) = node.resolve(applications, peer).await {
             let hints = applications.hints(&peer, &found);
             let transport = &applications.transport;
             transport.update_peer_record(peer, &found.peer_record, &hints);
@@ -402,10 +399,8 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
         // The loop condition checks whether there is a path.
         let _ = timeout(LOOKUP_INTERVAL, path.changed()).await;
     }
-    if let Some(applications) = node
-        .upgrade()
-        .as_ref()
-        .and_then(|node| node.transport.applications.as_ref())
+    if let Some(node) = node.upgrade()
+        && let Some(applications) = &node.transport.applications
     {
         applications.followed().remove(&peer);
     }
@@ -415,22 +410,18 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
 fn completed(
     mut peer_record: PeerRecord<QuicAddress>,
     contact: Option<Contact<QuicAddress>>,
-    heard: &[SocketAddr],
+    local: &[SocketAddr],
 ) -> PeerRecord<QuicAddress> {
     let answered = contact
         .iter()
         .flat_map(|contact| contact.address.sockets())
         .map(|address| (*address, CandidateKind::Verified));
-    let heard = heard.iter().map(|address| (*address, CandidateKind::Lan));
-    for (address, kind) in answered.chain(heard) {
-        if peer_record
-            .candidates
-            .iter()
-            .all(|known| known.address != address)
-        {
-            // They are more reliable than the addresses in the record, the last of which is dropped if there are too
-            // many.
-            peer_record.candidates.insert(0, Candidate { address, kind });
+    let local = local.iter().map(|address| (*address, CandidateKind::Lan));
+    for (address, kind) in answered.chain(local) {
+        let candidates = &mut peer_record.candidates;
+        if candidates.iter().all(|known| known.address != address) {
+            // First, as it is more reliable than those of the record, and the last ones are dropped at the limit.
+            candidates.insert(0, Candidate { address, kind });
         }
     }
     peer_record.is_server |= contact.is_some();
@@ -448,7 +439,7 @@ mod tests {
     #[test]
     fn peer_records_are_cached_for_a_minute_and_up_to_a_limit() {
         let (mut peer_records, begin) = (PeerRecords::default(), Instant::now());
-        peer_records.note(id(1), begin, Found::default());
+        peer_records.insert(id(1), begin, Found::default());
         assert!(
             peer_records
                 .get(&id(1), begin + Duration::from_secs(59))
@@ -460,7 +451,7 @@ mod tests {
             let mut secret = [high; 32];
             secret[0] = low;
             let id = kad_core::Keypair::from_secret(&secret).node_id();
-            peer_records.note(id, begin + Duration::from_millis(n.into()), Found::default());
+            peer_records.insert(id, begin + Duration::from_millis(n.into()), Found::default());
         }
         assert_eq!(peer_records.0.len(), MAX_PEER_RECORDS);
         assert!(

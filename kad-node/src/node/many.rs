@@ -12,13 +12,12 @@ mod bulks;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
-use kad_core::{
-    Command, Key, Keypair, Kind, Placement, QueryId, QueryStats, Read, Record, RecordError, outcome,
-};
+use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
 use kad_net::WireAddress;
 
 use self::bulks::bulks;
-use super::records::{Announcer, check_stored};
+use super::records::Announcer;
+use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;
 use crate::clock::unix_now;
@@ -67,11 +66,40 @@ pub struct ManyReport {
 /// A record with its index in the input.
 type Numbered = (u64, Record);
 
-/// The outcomes of a bulk, and the records that need lookups of their own.
-struct Bulk<A> {
-    outcomes: Vec<KeyOutcome<Stored<A>>>,
-    alone: Vec<Numbered>,
-    requests: u64,
+/// Counts outcomes, and passes them to the caller.
+struct Reporter<F> {
+    report: ManyReport,
+    done: F,
+}
+
+impl<F> Reporter<F> {
+    fn new(done: F) -> Self {
+        let report = ManyReport::default();
+        Self { report, done }
+    }
+
+    fn count_query(&mut self, requests: u32) {
+        self.report.queries += 1;
+        self.report.requests += u64::from(requests);
+    }
+
+    /// Fails if the node has stopped, which ends the whole call.
+    fn add<T>(&mut self, position: u64, key: Key, outcome: Result<T, NodeError>) -> Result<(), NodeError>
+    where
+        F: FnMut(KeyOutcome<T>),
+    {
+        if let Err(NodeError::Stopped) = outcome {
+            return Err(NodeError::Stopped);
+        }
+        self.report.keys += 1;
+        self.report.failed += u64::from(outcome.is_err());
+        (self.done)(KeyOutcome {
+            position,
+            key,
+            outcome,
+        });
+        Ok(())
+    }
 }
 
 impl<A: WireAddress> Node<A> {
@@ -109,7 +137,7 @@ impl<A: WireAddress> Node<A> {
     /// of this node is determined once.
     ///
     /// # Errors
-    /// As for [`put_many`](Self::put_many), and so is what happens if the future is dropped.
+    /// As for [`put_many`](Self::put_many), which also describes cancellation.
     pub async fn provide_many(
         &self,
         provider: &Keypair,
@@ -126,7 +154,7 @@ impl<A: WireAddress> Node<A> {
     /// Withdraws many announcements, as [`stop_providing`](Self::stop_providing) does for one.
     ///
     /// # Errors
-    /// As for [`put_many`](Self::put_many), and so is what happens if the future is dropped.
+    /// As for [`put_many`](Self::put_many), which also describes cancellation.
     pub async fn stop_providing_many(
         &self,
         provider: &Keypair,
@@ -135,7 +163,7 @@ impl<A: WireAddress> Node<A> {
     ) -> Result<ManyReport, NodeError> {
         let announcer = Announcer::withdrawing(self, provider);
         let records = keys.into_iter().map(move |key| (key, announcer.record(key)));
-        // As for one: pin the withdrawals, so that they replace pinned announcements.
+        // Pin the withdrawals, so that they replace pinned announcements.
         self.store_many(records, PutOptions::default().pin(true), done)
             .await
     }
@@ -151,217 +179,118 @@ impl<A: WireAddress> Node<A> {
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = Key, IntoIter: Send> + Send,
-        mut done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
+        done: impl FnMut(KeyOutcome<Option<Value>>) + Send,
     ) -> Result<ManyReport, NodeError> {
-        let reads = stream::iter((0..).zip(keys))
+        let mut reads = stream::iter((0..).zip(keys))
             .map(|(position, key)| async move {
-                let found = self.find(key, Kind::Immutable, Read::First).await;
-                (position, key, found)
+                (position, key, self.find(key, Kind::Immutable, Read::First).await)
             })
             .buffer_unordered(PARALLEL_KEYS);
-        let mut reads = std::pin::pin!(reads);
-        let mut report = ManyReport::default();
+        let mut reporter = Reporter::new(done);
         while let Some((position, key, found)) = reads.next().await {
-            let outcome = found.map(|(records, _, effort)| {
-                report.requests += u64::from(effort.requests);
-                records
-                    .into_iter()
-                    .next()
-                    .map(|record| Value::of(&record, effort))
-            });
-            report.queries += 1;
-            report.add(
-                KeyOutcome {
-                    position,
-                    key,
-                    outcome,
-                },
-                &mut done,
-            )?;
+            reporter.count_query(found.as_ref().map_or(0, |(_, effort)| effort.requests));
+            let value = found.map(|(found, effort)| Value::of(&found.records, effort));
+            reporter.add(position, key, value)?;
         }
-        Ok(report)
+        Ok(reporter.report)
     }
 
     async fn store_many(
         &self,
         records: impl Iterator<Item = (Key, Result<Record, RecordError>)> + Send,
         options: PutOptions,
-        mut done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
+        done: impl FnMut(KeyOutcome<Stored<A>>) + Send,
     ) -> Result<ManyReport, NodeError> {
         options.check()?;
-        // Regions depend on the size of the network. If joining fails, so do the bulks.
+        // Regions depend on the size of the network. If joining fails, so do the queries.
         let _ = self.joined().await;
         let mut records = (0..).zip(records);
-        let mut report = ManyReport::default();
+        let mut reporter = Reporter::new(done);
         loop {
-            let mut held: Vec<Numbered> = Vec::new();
-            let mut bytes = 0;
-            while held.len() < MAX_HELD && bytes < MAX_HELD_BYTES {
-                let Some((position, (key, record))) = records.next() else {
-                    break;
-                };
+            let (mut buffered, mut bytes) = (Vec::new(), 0);
+            while buffered.len() < MAX_HELD
+                && bytes < MAX_HELD_BYTES
+                && let Some((position, (key, record))) = records.next()
+            {
                 let record = record.map_err(NodeError::from);
                 match record.and_then(|record| Ok(self.inner.policy.admit(&record).map(|()| record)?)) {
                     Ok(record) => {
                         bytes += record.as_bytes().len();
-                        held.push((position, record));
+                        buffered.push((position, record));
                     }
-                    Err(error) => {
-                        let outcome = Err(error);
-                        report.add(
-                            KeyOutcome {
-                                position,
-                                key,
-                                outcome,
-                            },
-                            &mut done,
-                        )?;
-                    }
+                    Err(error) => reporter.add(position, key, Err(error))?,
                 }
-                if held.len().is_multiple_of(CREATED_PER_YIELD) {
+                if buffered.len().is_multiple_of(CREATED_PER_YIELD) {
                     tokio::task::yield_now().await;
                 }
             }
-            if held.is_empty() {
-                return Ok(report);
+            if buffered.is_empty() {
+                return Ok(reporter.report);
             }
-            let bits = self
-                .look(|machine| machine.region_of(Key::default()).len())
-                .await?;
-            let alone = self
-                .store_held(bulks(held, bits), options, &mut report, &mut done)
-                .await?;
-            self.store_alone(alone, options, &mut report, &mut done).await?;
+            let rest = self.store_by_region(buffered, options, &mut reporter).await?;
+            self.store_singly(rest, options, &mut reporter).await?;
         }
     }
 
-    /// Stores bulks, some in parallel; returns the records that need lookups of their own.
-    async fn store_held(
-        &self,
-        bulks: Vec<Vec<Numbered>>,
-        options: PutOptions,
-        report: &mut ManyReport,
-        done: &mut (impl FnMut(KeyOutcome<Stored<A>>) + Send),
-    ) -> Result<Vec<Numbered>, NodeError> {
-        let storing = stream::iter(bulks)
-            .map(|bulk| self.store_bulk(bulk, options))
-            .buffer_unordered(PARALLEL_REGIONS);
-        let mut storing = std::pin::pin!(storing);
-        let mut alone = Vec::new();
-        while let Some(bulk) = storing.next().await {
-            report.requests += bulk.requests;
-            report.queries += 1;
-            alone.extend(bulk.alone);
-            for one in bulk.outcomes {
-                report.add(one, done)?;
-            }
-        }
-        Ok(alone)
-    }
-
-    async fn store_alone(
+    /// Stores records in batches, some in parallel. Returns those that need lookups of their own.
+    async fn store_by_region(
         &self,
         records: Vec<Numbered>,
         options: PutOptions,
-        report: &mut ManyReport,
-        done: &mut (impl FnMut(KeyOutcome<Stored<A>>) + Send),
-    ) -> Result<(), NodeError> {
-        let storing = stream::iter(records)
-            .map(|(position, record)| async move {
-                let key = record.key();
-                let outcome = self.store(record, options.settle(true)).await;
-                KeyOutcome {
-                    position,
-                    key,
-                    outcome,
-                }
+        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
+    ) -> Result<Vec<Numbered>, NodeError> {
+        let bits = self.look(|machine| machine.region_of(Key::default()).len());
+        let mut queries = stream::iter(bulks(records, bits.await?))
+            .map(|batch| async move {
+                let records = batch.iter().map(|(_, record)| record.clone()).collect();
+                let pin = options.pin;
+                (
+                    batch,
+                    self.inner.engine.query(Command::StoreMany { records, pin }).await,
+                )
             })
-            .buffer_unordered(PARALLEL_KEYS);
-        let mut storing = std::pin::pin!(storing);
-        while let Some(one) = storing.next().await {
-            if let Ok(stored) = &one.outcome {
-                report.requests += u64::from(stored.effort.requests);
+            .buffer_unordered(PARALLEL_REGIONS);
+        let mut rest = Vec::new();
+        while let Some((batch, result)) = queries.next().await {
+            reporter.count_query(result.as_ref().map_or(0, |(.., effort)| effort.requests));
+            let (query, outcome::StoredMany { placements }, effort) = match result {
+                Ok(result) => result,
+                Err(error) => {
+                    for (position, record) in batch {
+                        reporter.add(position, record.key(), Err(error.clone()))?;
+                    }
+                    continue;
+                }
+            };
+            for ((position, record), placement) in batch.into_iter().zip(placements) {
+                if placement.alone {
+                    rest.push((position, record));
+                } else {
+                    let written = WriteOutcome::new(&record, placement.stored, query, effort);
+                    reporter.add(position, record.key(), written.check(options.quorum))?;
+                }
             }
-            report.queries += 1;
-            report.add(one, done)?;
+        }
+        Ok(rest)
+    }
+
+    async fn store_singly(
+        &self,
+        records: Vec<Numbered>,
+        options: PutOptions,
+        reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
+    ) -> Result<(), NodeError> {
+        let options = options.settle(true);
+        let mut writes =
+            stream::iter(records)
+                .map(|(position, record)| async move {
+                    (position, record.key(), self.store(record, options).await)
+                })
+                .buffer_unordered(PARALLEL_KEYS);
+        while let Some((position, key, stored)) = writes.next().await {
+            reporter.count_query(stored.as_ref().map_or(0, |stored| stored.effort.requests));
+            reporter.add(position, key, stored)?;
         }
         Ok(())
     }
-
-    async fn store_bulk(&self, records: Vec<Numbered>, options: PutOptions) -> Bulk<A> {
-        let command = Command::StoreMany {
-            records: records.iter().map(|(_, record)| record.clone()).collect(),
-            pin: options.pin,
-        };
-        let (query, placements, effort) = match self.inner.engine.query(command).await {
-            Ok((query, outcome::StoredMany { placements }, effort)) => (query, placements, effort),
-            Err(error) => {
-                let failed = |(position, record): Numbered| KeyOutcome {
-                    position,
-                    key: record.key(),
-                    outcome: Err(error.clone()),
-                };
-                return Bulk {
-                    outcomes: records.into_iter().map(failed).collect(),
-                    alone: Vec::new(),
-                    requests: 0,
-                };
-            }
-        };
-        let mut bulk = Bulk {
-            outcomes: Vec::with_capacity(records.len()),
-            alone: Vec::new(),
-            requests: u64::from(effort.requests),
-        };
-        for ((position, record), placement) in records.into_iter().zip(placements) {
-            match placement.alone {
-                true => bulk.alone.push((position, record)),
-                false => bulk.outcomes.push(KeyOutcome {
-                    position,
-                    key: record.key(),
-                    outcome: stored(&record, placement, (query, effort), options),
-                }),
-            }
-        }
-        bulk
-    }
-}
-
-impl ManyReport {
-    /// Counts and reports an outcome. Fails if the node has stopped, which ends the whole call.
-    fn add<T>(&mut self, one: KeyOutcome<T>, done: &mut impl FnMut(KeyOutcome<T>)) -> Result<(), NodeError> {
-        if let Err(NodeError::Stopped) = one.outcome {
-            return Err(NodeError::Stopped);
-        }
-        self.keys += 1;
-        self.failed += u64::from(one.outcome.is_err());
-        done(one);
-        Ok(())
-    }
-}
-
-fn stored<A: WireAddress>(
-    record: &Record,
-    placement: Placement<A>,
-    (query, effort): (QueryId, QueryStats),
-    options: PutOptions,
-) -> Result<Stored<A>, NodeError> {
-    let outcome::Stored {
-        holders,
-        local,
-        pinned,
-        refused,
-    } = placement.stored;
-    let stored = Stored {
-        key: record.key(),
-        holders,
-        local,
-        refused: refused.len(),
-        pinned,
-        seq: record.seq(),
-        expires: record.expiry(),
-        effort,
-        query,
-    };
-    check_stored(stored, &refused, options)
 }

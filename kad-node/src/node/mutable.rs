@@ -1,14 +1,12 @@
 //! Writing, deleting and reading mutable records.
 
-use std::cmp::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Instant;
 
 use kad_core::record::{mutable_key, precedence};
-use kad_core::{Key, Keypair, Kind, MutableVersion, PublicKey, QueryError, QueryStats, Read, Record};
+use kad_core::{Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record};
 
-use super::records::{PutOptions, check_quorum, reported};
-use super::{Mutable, Node, Seen, Stored};
+use super::{Mutable, Node, PutOptions, Seen, Stored};
 use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
@@ -79,26 +77,21 @@ impl<A: kad_net::WireAddress> Node<A> {
     ) -> Result<Stored<A>, NodeError> {
         let key = mutable_key(&owner.public(), salt);
         let seq_of = |record: &Option<Record>| record.as_ref().map_or(0, |record| record.seq());
-        let mut before = self.known(key, self.inner.quorum).await?;
+        let mut before = self.newest_or_cached(key, self.inner.quorum).await?;
         if options.expected > Some(seq_of(&before)) {
             // The expected version may have reached only a few holders.
-            before = self.newest_of(key, usize::MAX).await?.record;
+            before = self.newest(key, usize::MAX).await?.record;
         }
         let current = seq_of(&before);
         // Only this node remembers a version that has expired. Another writer may have begun again at version 1.
-        let has_expired = before
-            .as_ref()
-            .is_some_and(|record| record.expiry() <= unix_now());
-        let live = if has_expired { 0 } else { current };
+        let live = seq_of(&before.clone().filter(|record| record.expiry() > unix_now()));
         if options.expected.is_some_and(|expected| expected != live) {
             return Err(NodeError::Conflict { current: live });
         }
         let (rules, now) = (&self.inner.rules, unix_now());
         // The previous version may be dated ahead of this clock, and the new one must not expire earlier.
-        let issued = before
-            .as_ref()
-            .and_then(|record| record.issued())
-            .map_or(now, |issued| issued.max(now));
+        let issued = before.as_ref().and_then(|record| record.issued());
+        let issued = issued.map_or(now, |issued| issued.max(now));
         let expiry = match (value, &before) {
             (None, _) => issued + rules.max_lifetime,
             (Some(_), Some(before)) => before.expiry().max(now + options.put.ttl),
@@ -118,34 +111,37 @@ impl<A: kad_net::WireAddress> Node<A> {
         }
         // Pin a tombstone. Otherwise this node would renew an older pinned version, which would outlive the tombstone.
         let put = options.put.pin(options.put.pin || value.is_none());
-        let (stored, refused) = self.send_store(record.clone(), options.expected, put).await?;
-        let reported = reported(&refused).max();
+        let written = self.write(&record, options.expected, put).await?;
+        let reported = written.reported_versions().max();
         if options.expected.is_some() || reported.is_some() {
             // Reported versions are not verified, and holders of a concurrent one may not have been asked.
-            let after = self.known(key, usize::MAX).await?;
+            let after = self.newest_or_cached(key, usize::MAX).await?;
             if let Some(after) = after.filter(|after| is_older(&record, after)) {
                 return Err(NodeError::Conflict { current: after.seq() });
             }
         }
-        // Nodes that say that they are no holder count like unreachable ones.
-        let holders = refused.iter().filter(|(_, verdict)| !verdict.declines_key());
+        // Nodes that decline to hold the key count like unreachable ones.
+        let refused = written
+            .refusals
+            .iter()
+            .filter(|verdict| !verdict.declines_key())
+            .count();
+        let acknowledged = written.stored.copies();
         let wanted = match options.expected {
-            Some(_) => put
-                .quorum
-                .max((3 * (stored.copies() + holders.count())).div_ceil(4)),
+            Some(_) => put.quorum.max((3 * (acknowledged + refused)).div_ceil(4)),
             None => put.quorum,
         };
-        if let Some(current) = reported.filter(|_| stored.copies() < wanted) {
+        if let Some(current) = reported.filter(|_| acknowledged < wanted) {
             return Err(NodeError::Conflict { current });
         }
-        let stored = check_quorum(stored, &refused, wanted)?;
+        let stored = written.check_quorum(wanted)?;
         self.remember(key, Some(record));
         Ok(stored)
     }
 
     /// The newest version that a quorum or this node has. Without contacts it is the one remembered here.
-    async fn known(&self, key: Key, quorum: usize) -> Result<Option<Record>, NodeError> {
-        match self.newest_of(key, quorum).await {
+    async fn newest_or_cached(&self, key: Key, quorum: usize) -> Result<Option<Record>, NodeError> {
+        match self.newest(key, quorum).await {
             Ok(newest) => Ok(newest.record),
             Err(NodeError::Query(QueryError::NoContacts)) => Ok(self.remember(key, None)),
             Err(error) => Err(error),
@@ -163,21 +159,24 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key or the owner is on
     /// this node's deny-list.
     pub async fn get_mutable(&self, owner: &PublicKey, salt: &[u8]) -> Result<Option<Mutable>, NodeError> {
-        if self.inner.policy.denies_publisher(owner) {
-            let why = "the publisher is on the deny-list of this node";
-            return Err(NodeError::Denied(Refusal::new(why)));
+        if self
+            .inner
+            .policy
+            .denied()
+            .has_publisher(NodeId::from_public_key(owner))
+        {
+            return Err(Refusal::new("the publisher is on the deny-list of this node").into());
         }
-        Ok(self.newest(mutable_key(owner, salt)).await?.version())
-    }
-
-    pub(super) async fn newest(&self, key: Key) -> Result<Newest, NodeError> {
-        self.newest_of(key, self.inner.quorum).await
+        Ok(self
+            .newest(mutable_key(owner, salt), self.inner.quorum)
+            .await?
+            .version())
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are fewer).
-    async fn newest_of(&self, key: Key, quorum: usize) -> Result<Newest, NodeError> {
-        let (records, holders, effort) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
-        let found = records.into_iter().next();
+    pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<Newest, NodeError> {
+        let (found, effort) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
+        let (holders, found) = (found.holders.len(), found.records.into_iter().next());
         let record = self.remember(key, found.clone());
         // The remembered version may be on the deny-list by now.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
@@ -188,21 +187,21 @@ impl<A: kad_net::WireAddress> Node<A> {
             // The holders lack the newest version. The read does not wait for the repair.
             let (node, newest) = (self.clone(), newest.clone());
             tokio::spawn(async move {
-                let repair = node.send_store(newest, None, PutOptions::default()).await;
+                let repair = node.write(&newest, None, PutOptions::default()).await;
                 tracing::debug!(%key, repaired = repair.is_ok(), "holders had an older version than this node");
             });
         }
         Ok(Newest {
             record,
-            holders: holders.len(),
+            holders,
             effort,
         })
     }
 
     /// Remembers this version, and returns the newest one remembered.
     fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
-        let life = self.inner.rules.max_lifetime;
-        self.seen().newest(key, found, life, unix_now())
+        let max_lifetime = self.inner.rules.max_lifetime;
+        self.seen().newest(key, found, max_lifetime, unix_now())
     }
 
     fn seen(&self) -> MutexGuard<'_, Seen> {
@@ -228,5 +227,5 @@ impl Newest {
 }
 
 fn is_older(one: &Record, other: &Record) -> bool {
-    precedence(one.as_raw(), other.as_raw()) == Ordering::Less
+    precedence(one.as_raw(), other.as_raw()).is_lt()
 }

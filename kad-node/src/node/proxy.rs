@@ -47,8 +47,8 @@ impl<A: WireAddress> Node<A> {
     /// its port, its connections and its uplink. The arguments are those of
     /// [`Transport::request_reporting`](kad_net::Transport::request_reporting), and there is no timeout.
     ///
-    /// Peers see this node as the sender, and never name it in their answers. So the client needs it as
-    /// a contact: a request to this node is answered here, as one of the client with the id `from`.
+    /// Peers see this node as the sender, and never name it in their answers. So the client needs it as a contact: a
+    /// request to this node is answered locally, as a request from the id `from`.
     ///
     /// # Errors
     /// If `frame` is no request of this network, or the transport fails.
@@ -74,17 +74,11 @@ impl<A: WireAddress> Node<A> {
     /// [`NodeError::Peer`] if it does not answer.
     pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
         let request = Request::Store { entries: Vec::new() };
-        let answer = match timeout(OFFER_TIMEOUT, self.send(&contact, &request, &|_| ())).await {
-            Ok(answer) => answer.map_err(|error| NodeError::Peer(error.reason))?,
-            Err(_) => {
-                let seconds = OFFER_TIMEOUT.as_secs();
-                return Err(NodeError::Peer(format!("no answer in {seconds} seconds")));
-            }
-        };
-        match self
-            .codec()
-            .decode_response::<A>(unix_now(), answer.frame, &request)
-        {
+        let answer = (timeout(OFFER_TIMEOUT, self.send(&contact, &request, &|_| ())).await)
+            .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", OFFER_TIMEOUT.as_secs())))?
+            .map_err(|error| NodeError::Peer(error.reason))?;
+        let codec = self.codec();
+        match codec.decode_response::<A>(unix_now(), answer.frame, &request) {
             Ok(Response::Rejected(why)) => Ok(Some(why)),
             Ok(_) => Ok(None),
             Err(error) => Err(NodeError::Peer(error.to_string())),

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kad_core::{Command, Contact, outcome};
+use tokio::time::timeout;
 
 use super::Node;
 
-/// Contacts that are asked for the address of this node: two honest ones outvote a liar.
+/// Contacts that are asked for the address of this node: two honest ones outvote a malicious one.
 const ASKED: usize = 3;
 
 /// Timeout for their answers.
@@ -20,16 +20,17 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// ones. `None` if there are none.
     pub(super) async fn reachable_at(&self) -> Option<A> {
         let contacts = self.contacts().await.unwrap_or_default();
-        // Spread over the table, so that no single region of the id space decides.
+        // Choose them from the whole table, so that no single region of the id space decides.
         let step = contacts.len().div_ceil(ASKED).max(1);
-        let asked: Vec<_> = contacts
+        let asked = contacts.into_iter().step_by(step);
+        let pongs = join_all(asked.map(|(_, contact)| timeout(PATIENCE, self.ping(contact)))).await;
+        let count = pongs.len();
+        let answers: Vec<A> = pongs
             .into_iter()
-            .step_by(step)
-            .map(|(_, contact)| contact)
+            .flatten()
+            .flatten()
+            .map(|pong| pong.observed)
             .collect();
-        let count = asked.len();
-        let answers = join_all(asked.into_iter().map(|contact| self.seen_by(contact))).await;
-        let answers: Vec<A> = answers.into_iter().flatten().collect();
         let mut sockets = agreed(&answers, count);
         let listening = self.inner.local.address.sockets().iter();
         for socket in listening.filter(|socket| !socket.ip().is_loopback() && !socket.ip().is_unspecified()) {
@@ -40,16 +41,10 @@ impl<A: kad_net::WireAddress> Node<A> {
         sockets.truncate(A::MAX_SOCKETS);
         A::from_sockets(&sockets)
     }
-
-    async fn seen_by(&self, contact: Contact<A>) -> Option<A> {
-        let pong = self.inner.engine.ask(Command::Ping { contact });
-        let (outcome::Pong { observed, .. }, _) = tokio::time::timeout(PATIENCE, pong).await.ok()?.ok()?;
-        Some(observed)
-    }
 }
 
 /// The addresses that a majority of the answers contains. At least two must agree if several contacts were asked:
-/// otherwise a single liar would decide when the others do not answer.
+/// otherwise a single malicious node would decide when the others do not answer.
 fn agreed<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
     let enough = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();

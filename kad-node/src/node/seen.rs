@@ -4,7 +4,6 @@
 //! Holders change, so a quorum may have an older version than the one before. The node therefore remembers the newest
 //! version until the maximum lifetime after its signing has passed: no older version can be left then.
 
-use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::time::Instant;
 
@@ -12,13 +11,13 @@ use kad_core::record::precedence;
 use kad_core::{Duration, Key, Record, UnixTime};
 
 /// Mutable records of which a node remembers the newest version. The least recently used one is dropped first.
-pub(crate) const MAX_SEEN: usize = 1024;
+const MAX_SEEN: usize = 1024;
 
 /// Total size of these versions: 4 MiB are sixty of the largest. The least recently used one is dropped first.
-pub(crate) const MAX_SEEN_BYTES: usize = 4 << 20;
+const MAX_SEEN_BYTES: usize = 4 << 20;
 
 /// Minimum interval between repairs of one record.
-const REPAIR_EVERY: std::time::Duration = std::time::Duration::from_secs(60);
+const REPAIR_EVERY: Duration = Duration::from_secs(60);
 
 /// A cache of the newest versions.
 #[derive(Debug, Default)]
@@ -46,19 +45,18 @@ impl Seen {
         max_lifetime: Duration,
         now: UnixTime,
     ) -> Option<Record> {
-        // No older version can be left.
-        let over = |record: &Record| record.issued().is_none_or(|issued| issued + max_lifetime <= now);
-        let known = self.take(key).filter(|entry| !over(&entry.record));
-        let repaired = known.as_ref().and_then(|entry| entry.repaired);
-        let known = known.map(|entry| entry.record);
-        let newest = match (found, known) {
-            (Some(found), Some(known)) => match precedence(found.as_raw(), known.as_raw()) {
-                Ordering::Less => known,
-                Ordering::Equal | Ordering::Greater => found,
-            },
-            (found, known) => found.or(known)?,
+        let is_needed = |entry: &Entry| {
+            entry
+                .record
+                .issued()
+                .is_some_and(|issued| now < issued + max_lifetime)
         };
-        self.keep(key, newest.clone(), repaired);
+        let cached = self.remove(key).filter(is_needed);
+        let repaired = cached.as_ref().and_then(|entry| entry.repaired);
+        // Of two equal versions, `max_by` returns the last.
+        let versions = cached.map(|entry| entry.record).into_iter().chain(found);
+        let newest = versions.max_by(|one, other| precedence(one.as_raw(), other.as_raw()))?;
+        self.insert(key, newest.clone(), repaired);
         Some(newest)
     }
 
@@ -74,13 +72,12 @@ impl Seen {
         wants
     }
 
-    fn keep(&mut self, key: Key, record: Record, repaired: Option<Instant>) {
+    fn insert(&mut self, key: Key, record: Record, repaired: Option<Instant>) {
         self.uses += 1;
         self.bytes += record.as_bytes().len();
-        let used = self.uses;
         let entry = Entry {
             record,
-            used,
+            used: self.uses,
             repaired,
         };
         self.records.insert(key, entry);
@@ -89,11 +86,11 @@ impl Seen {
             let Some(oldest) = oldest.map(|(&key, _)| key) else {
                 return;
             };
-            self.take(oldest);
+            self.remove(oldest);
         }
     }
 
-    fn take(&mut self, key: Key) -> Option<Entry> {
+    fn remove(&mut self, key: Key) -> Option<Entry> {
         let entry = self.records.remove(&key)?;
         self.bytes -= entry.record.as_bytes().len();
         Some(entry)

@@ -147,26 +147,18 @@ impl<A: kad_net::WireAddress> Watching<A> {
     async fn next(&mut self) -> Option<Result<Change, NodeError>> {
         loop {
             tokio::time::sleep(self.wait).await;
-            let found = self.node.newest(self.key).await;
-            let (soonest, latest) = (
-                self.options.soonest.max(SOONEST),
-                self.options.latest.max(SOONEST),
-            );
-            let later = (2 * self.wait).clamp(soonest.min(latest), latest);
-            match found {
-                Ok(newest) => match self.change(&newest) {
-                    Some(change) => {
-                        self.last = newest.record;
-                        self.wait = soonest.min(latest);
-                        return Some(Ok(change));
-                    }
-                    None => self.wait = later,
-                },
+            let found = self.node.newest(self.key, self.node.inner.quorum).await;
+            let max = self.options.latest.max(SOONEST);
+            let min = self.options.soonest.clamp(SOONEST, max);
+            self.wait = (2 * self.wait).clamp(min, max);
+            let newest = match found {
+                Ok(newest) => newest,
                 Err(NodeError::Stopped) => return None,
-                Err(error) => {
-                    self.wait = later;
-                    return Some(Err(error));
-                }
+                Err(error) => return Some(Err(error)),
+            };
+            if let Some(change) = self.change(&newest) {
+                (self.last, self.wait) = (newest.record, min);
+                return Some(Ok(change));
             }
         }
     }
@@ -174,11 +166,11 @@ impl<A: kad_net::WireAddress> Watching<A> {
     fn change(&self, newest: &Newest) -> Option<Change> {
         let record = newest.record.as_ref()?;
         let version = |record: &Record| (record.seq(), record.is_tombstone(), record.value());
-        let is_news = match &self.last {
+        let is_newer = match &self.last {
             Some(last) => version(record) > version(last),
             None => record.seq() > self.options.after,
         };
-        if !is_news {
+        if !is_newer {
             return None;
         }
         if record.is_tombstone() {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::error::SpawnError;
 use crate::private;
 
-/// A directory that belongs to one node for as long as this lives.
+/// A directory, locked for one node until this value is dropped.
 pub(crate) struct DataDirectory {
     path: PathBuf,
     _lock: File,

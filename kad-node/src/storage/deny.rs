@@ -1,12 +1,12 @@
-//! The deny-list: keys and publishers that an operator does not serve.
+//! The deny list: keys and publishers that a node refuses to serve.
 //!
 //! ```text
-//! # A key: records under it are not stored, served, fetched or published, and what is held of it is removed.
+//! # A key: records under it are not stored, served, fetched or published, and stored ones are removed.
 //! 2a967aac4878bd1f68843161fd821774d1a9c78b0468b418a15751418ff14cf9
 //! key 33769bd3b048f6610c18247e3f44991a04f5e64206903987511eb58931ed5474
 //! # Everything signed with this key: mutable records and announcements.
 //! publisher 8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c
-//! # The same by the id that belongs to the public key.
+//! # The same, given the node id of the public key.
 //! node bc09b68598ce387dd670e96f78d4fd5e9830e6d020a75fa5ab348d46d00c230f
 //! ```
 
@@ -16,46 +16,45 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use kad_core::{Key, NodeId, ParseIdError, PublicKey, RawRecord};
+use kad_core::{Key, NodeId, ParseIdError, PublicKey, RawRecord, Record};
 
-/// Lines that name something: 64 bytes of memory each, 4 MiB.
+/// The most entries of a deny list. Each takes 64 bytes of memory, 4 MiB in all.
 pub const MAX_DENIED: usize = 65_536;
 
-/// As many lines with room for a comment on each.
+/// The largest file: [`MAX_DENIED`] lines with a comment on each.
 const MAX_BYTES: u64 = 16 << 20;
 
 /// Keys and publishers that a node does not serve. See [`Builder::deny`](crate::Builder::deny).
 ///
-/// As text it has one of them on each line, in 64 hexadecimal digits: a key, alone or behind the word `key`; or behind
-/// `publisher` a public key, or behind `node` a node id, of a publisher whose records are not wanted. `#` begins a
-/// comment.
+/// The text form has one entry per line: `KEY` or `key KEY` denies a key, `publisher PUBLIC_KEY` or `node NODE_ID` all
+/// records of a publisher. Each value has 64 hexadecimal digits. `#` begins a comment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DenyList {
     keys: HashSet<Key>,
     publishers: HashSet<NodeId>,
 }
 
-/// What is wrong with a deny-list.
+/// Why a deny list is invalid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DenyListError {
-    /// A line that names nothing.
+    /// A line is malformed.
     #[error(
         "line {line} {what}; write a key in 64 hexadecimal digits, or 'publisher' and a public key, or 'node' and an id"
     )]
     Line {
-        /// Counted from 1.
+        /// Number of the line, from 1.
         line: usize,
         /// What is wrong with it.
         what: String,
     },
-    /// More than [`MAX_DENIED`] lines.
-    #[error("it names more than {MAX_DENIED} keys and publishers, which is the most")]
+    /// The list has more than [`MAX_DENIED`] entries.
+    #[error("it exceeds the limit of {MAX_DENIED} keys and publishers")]
     TooMany,
-    /// The file is larger than any list.
+    /// The file is too large to be a valid list.
     #[error("it has {bytes} bytes, and a list of {MAX_DENIED} lines has fewer than {MAX_BYTES}")]
     TooLarge {
-        /// Its size.
+        /// Its size in bytes.
         bytes: u64,
     },
     /// The file cannot be read.
@@ -63,7 +62,7 @@ pub enum DenyListError {
     Unreadable(#[from] io::Error),
 }
 
-/// The same about a file.
+/// A [`DenyListError`] with the path of the file.
 #[derive(Debug, thiserror::Error)]
 #[error("the deny-list {path} cannot be used: {source}", path = .path.display())]
 pub struct DenyFileError {
@@ -77,7 +76,7 @@ impl DenyList {
     /// Reads a file.
     ///
     /// # Errors
-    /// One sentence with the file, and the line if it is one.
+    /// If the file cannot be read or is invalid. The message names the file, and the line if one is malformed.
     pub fn read(path: &Path) -> Result<Self, DenyFileError> {
         let read = || {
             let bytes = fs::metadata(path)?.len();
@@ -92,7 +91,7 @@ impl DenyList {
         })
     }
 
-    /// One more key.
+    /// Adds a key.
     pub fn deny_key(&mut self, key: Key) {
         self.keys.insert(key);
     }
@@ -102,25 +101,25 @@ impl DenyList {
         self.publishers.insert(publisher);
     }
 
-    /// How many keys and publishers it has.
+    /// Number of keys and publishers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.keys.len() + self.publishers.len()
     }
 
-    /// Whether it denies nothing.
+    /// Whether the list has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty() && self.publishers.is_empty()
     }
 
-    /// Whether everything under a key is denied.
+    /// Whether all records under a key are denied.
     #[must_use]
     pub fn has_key(&self, key: Key) -> bool {
         self.keys.contains(&key)
     }
 
-    /// Whether whatever this node id has signed is denied.
+    /// Whether all records signed by this node id are denied.
     #[must_use]
     pub fn has_publisher(&self, publisher: NodeId) -> bool {
         self.publishers.contains(&publisher)
@@ -131,10 +130,14 @@ impl DenyList {
         !self.publishers.is_empty()
     }
 
-    /// Whether a record under this key is denied.
+    pub(crate) fn has_record(&self, record: &Record) -> bool {
+        self.has(record.key(), record.as_raw())
+    }
+
+    /// Whether the key or the publisher of a record is denied.
     pub(crate) fn has(&self, key: Key, record: &RawRecord) -> bool {
         let is_denied = |author| self.has_publisher(NodeId::from_public_key(&author));
-        self.has_key(key) || !self.publishers.is_empty() && record.author().is_some_and(is_denied)
+        self.has_key(key) || self.has_publishers() && record.author().is_some_and(is_denied)
     }
 
     fn add(&mut self, line: &str) -> Result<(), String> {
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_without_end_is_refused() {
+    fn a_list_with_too_many_entries_is_refused() {
         let text: String = (0..=MAX_DENIED).map(|n| format!("{n:064x}\n")).collect();
         assert!(matches!(text.parse::<DenyList>(), Err(DenyListError::TooMany)));
         let most = &text[..text.len() - 65];

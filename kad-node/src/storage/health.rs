@@ -1,42 +1,96 @@
-//! Tracks whether the store works, and logs when it starts to fail and when it works again.
+//! Statistics of the store, and whether it works.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kad_store::StoreError;
 
-/// The latest error, while the store fails.
+/// Statistics of the store.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StorageStats {
+    /// Records in the store, tombstones included.
+    pub records: u64,
+    /// Bytes of these records.
+    pub bytes: u64,
+    /// Records written.
+    pub puts: u64,
+    /// Flushes to disk. Puts per flush show the effect of group commit.
+    pub flushes: u64,
+    /// Microseconds spent in flushes.
+    pub flush_micros: u64,
+    /// Writes that failed or found the queue full.
+    pub failures: u64,
+    /// Whether the store refuses records at the moment, because its disk is full or fails.
+    pub is_failing: bool,
+    /// Damaged records that were removed, so that the next comparison with other holders restores them.
+    pub discarded: u64,
+    /// Records removed from the full store for nearer ones.
+    pub evicted: u64,
+    /// Provider records removed from a full key for others.
+    pub displaced: u64,
+    /// Records refused because the store was full of records nearer to this node.
+    pub full_store: u64,
+    /// Records refused because their sender had reached its limit.
+    pub full_source: u64,
+    /// Provider records refused because their key was full.
+    pub full_key: u64,
+    /// Own records refused because the limits for them were reached.
+    pub full_own: u64,
+}
+
+/// Shared by the store's thread and its handle. The lock is never held during I/O of the store.
 #[derive(Debug, Default)]
-pub(super) struct Health(Mutex<Option<String>>);
+pub(super) struct Health(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    stats: StorageStats,
+    /// The latest error, while the store fails.
+    error: Option<String>,
+}
 
 impl Health {
-    /// Records an error. An error of a single record is only logged.
-    pub(super) fn note_error(&self, error: &StoreError) {
+    /// Marks the store as failing. An error of a single record is only logged.
+    pub(super) fn on_error(&self, error: &StoreError) {
         if !is_lasting(error) {
             tracing::error!(%error, "a record could not be read or written");
-            return;
-        }
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match *held {
-            None => tracing::error!(
+        } else if self.set_error(Some(error.to_string())) {
+            tracing::debug!(%error, "the store still fails");
+        } else {
+            tracing::error!(
                 %error,
                 "the store fails; this node accepts no records until it works again, and serves those that it can read"
-            ),
-            Some(_) => tracing::debug!(%error, "the store still fails"),
+            );
         }
-        *held = Some(error.to_string());
     }
 
-    /// Records that the store works.
-    pub(super) fn note_success(&self) {
-        let error = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if error.is_some() {
+    pub(super) fn on_success(&self) {
+        if self.set_error(None) {
             tracing::info!("the store works again");
         }
     }
 
-    /// The latest error, if the store fails.
     pub(super) fn error(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.lock().error.clone()
+    }
+
+    pub(super) fn stats(&self) -> StorageStats {
+        self.lock().stats
+    }
+
+    pub(super) fn count(&self, update: impl FnOnce(&mut StorageStats)) {
+        update(&mut self.lock().stats);
+    }
+
+    /// Returns whether the store was failing before.
+    fn set_error(&self, error: Option<String>) -> bool {
+        let mut state = self.lock();
+        state.stats.is_failing = error.is_some();
+        std::mem::replace(&mut state.error, error).is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

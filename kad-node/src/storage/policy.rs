@@ -10,18 +10,14 @@
 //!   put ─────────────────┘                 └─ yes ─► the core ─► the store's thread: list, Validator::choose
 //! ```
 
-use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use kad_core::record::precedence;
-use kad_core::{
-    Found, Key, NodeId, PublicKey, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply,
-    UnixTime,
-};
+use kad_core::{Found, Key, RawRecord, Record, RecordError, Request, Response, Rules, StoreReply, UnixTime};
 
 use crate::DenyList;
 
@@ -146,12 +142,12 @@ impl Policy {
     /// Replaces the deny-list. Records that were refused before may be fetched again.
     pub(crate) fn deny(&self, list: DenyList) {
         *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
-        *self.unwanted.lock().unwrap_or_else(PoisonError::into_inner) = Unwanted::default();
+        *self.unwanted() = Unwanted::default();
     }
 
     /// Checks a record against the deny-list and the validator.
     pub(crate) fn admit(&self, record: &Record) -> Result<(), Refusal> {
-        if self.denied().has(record.key(), record.as_raw()) {
+        if self.denied().has_record(record) {
             return Err(Refusal::new(
                 "the key or the publisher is on the deny-list of this node",
             ));
@@ -159,11 +155,9 @@ impl Policy {
         let Some(validator) = &self.validator.0 else {
             return Ok(());
         };
-        self.catch_panic(|| validator.admit(record)).unwrap_or_else(|| {
-            Err(Refusal::new(
-                "the validator panicked; see the log for the location",
-            ))
-        })
+        let panicked = || Refusal::new("the validator panicked; see the log for the location");
+        self.catch_panic(|| validator.admit(record))
+            .ok_or_else(panicked)?
     }
 
     /// Calls the validator; returns `None` if it panics, as a received record must end neither the verifying task nor
@@ -200,13 +194,11 @@ impl Policy {
     /// Removes refused records from a response before it reaches the core.
     pub(crate) fn of_response<A>(&self, mut response: Response<A>) -> Response<A> {
         match &mut response {
-            Response::Values { found, .. } => self.retain_admitted(found),
-            Response::Nodes { peer_record, .. }
-                if peer_record
-                    .as_ref()
-                    .is_some_and(|peer_record| self.admit(peer_record).is_err()) =>
-            {
-                *peer_record = None;
+            Response::Values { found, .. } => {
+                found.retain(|found| !matches!(found, Found::Record(record) if self.admit(record).is_err()));
+            }
+            Response::Nodes { peer_record, .. } => {
+                peer_record.take_if(|record| self.admit(record).is_err());
             }
             Response::Fetched { records } => records.retain(|record| {
                 let is_wanted = self.admit(record).is_ok();
@@ -224,17 +216,14 @@ impl Policy {
     pub(crate) fn of_reply(&self, mut reply: StoreReply, now: UnixTime) -> StoreReply {
         let denied = self.denied();
         match &mut reply {
-            StoreReply::Found { found, .. } => found.retain(|found| match found {
-                Found::Record(record) => !denied.has(record.key(), record.as_raw()),
-                Found::Digest { .. } => true,
-            }),
-            StoreReply::Fetched { records, .. } => {
-                records.retain(|record| !denied.has(record.key(), record.as_raw()));
+            StoreReply::Found { found, .. } => {
+                found.retain(|found| !matches!(found, Found::Record(record) if denied.has_record(record)));
             }
+            StoreReply::Fetched { records, .. } => records.retain(|record| !denied.has_record(record)),
             StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), due.raw())),
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
-                let unwanted = self.unwanted.lock().unwrap_or_else(PoisonError::into_inner);
+                let unwanted = self.unwanted();
                 marks.retain(|mark| !unwanted.has(*mark, now));
             }
             _ => {}
@@ -242,17 +231,13 @@ impl Policy {
         reply
     }
 
-    fn retain_admitted(&self, found: &mut Vec<Found>) {
-        found.retain(|found| match found {
-            Found::Record(record) => self.admit(record).is_ok(),
-            Found::Digest { .. } => true,
-        });
+    /// Prevents repair from fetching a record before `until`.
+    pub(crate) fn note_unwanted(&self, record: &Record, until: UnixTime) {
+        self.unwanted().insert(record.as_raw().mark(), until);
     }
 
-    /// Keeps repair from fetching a record before `until`.
-    pub(crate) fn note_unwanted(&self, record: &Record, until: UnixTime) {
-        let mut unwanted = self.unwanted.lock().unwrap_or_else(PoisonError::into_inner);
-        unwanted.insert(record.as_raw().mark(), until);
+    fn unwanted(&self) -> MutexGuard<'_, Unwanted> {
+        self.unwanted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a received record may replace the stored one, which is read only if there is a validator.
@@ -281,14 +266,8 @@ impl Policy {
         }
     }
 
-    /// Whether there is a validator to choose between versions.
-    pub(crate) const fn chooses(&self) -> bool {
+    pub(crate) const fn has_validator(&self) -> bool {
         self.validator.0.is_some()
-    }
-
-    /// Whether the deny-list has a publisher.
-    pub(crate) fn denies_publisher(&self, publisher: &PublicKey) -> bool {
-        self.denied().has_publisher(NodeId::from_public_key(publisher))
     }
 
     /// Whether the deny-list has a key.
@@ -310,17 +289,13 @@ impl Unwanted {
     }
 
     fn insert(&mut self, mark: u128, until: UnixTime) {
-        match self.marks.entry(mark) {
-            Entry::Occupied(mut known) => *known.get_mut() = until,
-            Entry::Vacant(vacant) => {
-                vacant.insert(until);
-                self.order.push_back(mark);
-                if self.order.len() > MAX_UNWANTED
-                    && let Some(oldest) = self.order.pop_front()
-                {
-                    self.marks.remove(&oldest);
-                }
-            }
+        if self.marks.insert(mark, until).is_none() {
+            self.order.push_back(mark);
+        }
+        if self.order.len() > MAX_UNWANTED
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.marks.remove(&oldest);
         }
     }
 }

@@ -1,13 +1,13 @@
 //! Removes stored records that are on the deny list.
 
-use kad_core::{Kind, Slot, StoreEntry};
+use kad_core::{Kind, Slot};
 use kad_store::{Reader, Scan, StoreError};
 
 use super::Storage;
 use crate::DenyList;
 use crate::storage::policy::Policy;
 
-/// Records checked at a time, so that other writes get their turn in between.
+/// Records checked at a time, so that other writes are not delayed for long.
 const PAGE: usize = 1024;
 
 /// Removes all stored records that are on the deny list, durably, and returns their number. This reads the whole store
@@ -17,31 +17,26 @@ const PAGE: usize = 1024;
 /// against the new list.
 ///
 /// # Errors
-/// Errors of the reader, and [`StoreError::Closed`] if the store's thread has ended or could not write. Some records
-/// may have been removed.
+/// If the store cannot be read or written, or is closed. Some records may have been removed.
 pub(crate) fn purge(reader: &Reader, storage: &Storage, policy: &Policy) -> Result<u64, StoreError> {
     let denied = policy.denied();
     if denied.is_empty() {
         return Ok(0);
     }
-    let remove = |slots: Vec<Slot>| match storage.remove(slots) {
-        true => Ok(()),
-        false => Err(StoreError::Closed),
-    };
     // An empty write returns once all earlier ones are flushed.
-    remove(Vec::new())?;
+    storage.remove(Vec::new())?;
     let (mut removed, mut scan) = (0, Scan::all(PAGE));
     loop {
         let (entries, next) = reader.entries(&scan)?;
         let mut slots = Vec::new();
         for (slot, _) in entries {
-            if is_held_denied(&denied, reader, &slot)? {
+            if is_denied(&denied, reader, &slot)? {
                 slots.push(slot);
             }
         }
         removed += slots.len() as u64;
         if !slots.is_empty() {
-            remove(slots)?;
+            storage.remove(slots)?;
         }
         match next {
             Some(next) => scan = scan.after(next),
@@ -52,7 +47,7 @@ pub(crate) fn purge(reader: &Reader, storage: &Storage, policy: &Policy) -> Resu
 
 /// Whether the record in a slot is on the deny list. Only mutable records are read, because their keys do not contain
 /// the publisher.
-fn is_held_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
+fn is_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<bool, StoreError> {
     let is_signed_by_denied = match slot.kind {
         Kind::Provider => denied.has_publisher(slot.provider),
         Kind::Mutable if denied.has_publishers() => match reader.get(slot) {
@@ -62,12 +57,4 @@ fn is_held_denied(denied: &DenyList, reader: &Reader, slot: &Slot) -> Result<boo
         Kind::Immutable | Kind::Mutable => false,
     };
     Ok(is_signed_by_denied || denied.has_key(slot.key))
-}
-
-/// Whether a record about to be stored is on the deny list. The list may have changed since it was accepted, and own
-/// records are republished without another check.
-pub(super) fn is_denied(policy: &Policy, entry: &StoreEntry) -> bool {
-    let denied = policy.denied();
-    let record = entry.record.as_ref();
-    record.is_ok_and(|record| denied.has(record.key(), record.as_raw()))
 }

@@ -1,6 +1,6 @@
 //! Tests of the store's thread.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kad_core::{
     Duration, Keypair, MutableVersion, NetworkId, Parameters, Record, RecordError, Rules, Verdict,
@@ -122,7 +122,7 @@ fn a_record_removed_before_the_flush_does_not_prevent_a_new_version() {
     assert!(storage.put(entries, unix_now(), false, (Source::UNKNOWN, None), wait));
     is_answering.recv().unwrap();
     let slots = vec![held.slot()];
-    assert!(storage.send(Write::Answered(WriteKind::Remove { slots }, Box::new(|_| ()))));
+    assert!(storage.send(Write::new(move |writer| writer.remove(&slots), |_| ())));
     let (done, replies) = sync_channel(1);
     let sent = storage.put(
         vec![newer.into()],

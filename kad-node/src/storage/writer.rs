@@ -1,20 +1,18 @@
 //! The loop of the store's thread, which applies, flushes and answers writes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use kad_core::{
-    Kind, NodeId, RawRecord, Record, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime, Verdict,
+    Kind, NodeId, RawRecord, RecordError, Slot, Source, StoreEntry, StoreReply, UnixTime, Verdict,
 };
 use kad_store::{Put, Reader, Store, StoreError};
 
-use super::health::is_lasting;
-use super::{Callback, Counters, Write, WriteKind, purge};
+use super::health::{Health, is_lasting};
+use super::policy::Policy;
 use crate::clock::unix_now;
-use crate::storage::policy::Policy;
 
 /// The most writes that share one flush, which limits how long the first one waits.
 const MAX_BATCH: usize = 256;
@@ -23,131 +21,65 @@ const MAX_BATCH: usize = 256;
 /// disk is failing, and no further removal is tried.
 const MAX_UNDELETABLE: usize = 1024;
 
-/// The first pause after the store has failed; it doubles up to [`LONGEST_PAUSE`]. Writes are refused during the pause.
+/// The delay until a failed store is checked; it doubles up to [`LONGEST_PAUSE`]. Writes are refused until then.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
-/// The longest pause, and so the longest time until a repaired or emptied disk is used again.
+/// The longest delay, and so the longest time until a repaired or emptied disk is used again.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// When a failed store is checked again.
-#[derive(Debug, Clone, Copy)]
-struct Retry {
-    at: Instant,
-    /// The pause before this check.
-    pause: Duration,
+/// A message to the store's thread.
+pub(super) enum Write {
+    /// A change, with a callback that gets its result after the next flush.
+    Change(Change, Callback),
+    /// Remove a damaged record.
+    Discard(Slot),
+    /// Check whether the store works, after a failed read.
+    Check,
+}
+
+type Change = Box<dyn FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send>;
+type Callback = Box<dyn FnOnce(StoreReply) + Send>;
+
+impl Write {
+    pub(super) fn new(
+        change: impl FnOnce(&mut Writer) -> Result<StoreReply, StoreError> + Send + 'static,
+        done: impl FnOnce(StoreReply) + Send + 'static,
+    ) -> Self {
+        Self::Change(Box::new(change), Box::new(done))
+    }
 }
 
 /// The store, and the writes that its next flush completes.
 pub(super) struct Writer {
     store: Store,
-    admission: Admission,
-    counters: Arc<Counters>,
-    undeletable: BTreeSet<Slot>,
-    /// Writes that are answered after the next flush.
-    done: Vec<(Callback, StoreReply)>,
-    /// `None` while the store works.
-    retry: Option<Retry>,
-}
-
-/// Decides which records are accepted, by the deny list and the application's validator.
-struct Admission {
-    policy: Arc<Policy>,
     reader: Reader,
-    /// Changes since the last flush, which the reader does not see; `None` for removed records. Filled only if the
+    policy: Arc<Policy>,
+    health: Arc<Health>,
+    /// Changes since the last flush, which `reader` does not see; `None` for removed records. Filled only if the
     /// application has a validator. The store flushes after [`MAX_BATCH_SLOTS`](kad_store::store::MAX_BATCH_SLOTS)
     /// slots, which limits its size.
-    pending: HashMap<Slot, Option<RawRecord>>,
-}
-
-impl Admission {
-    fn admits(&self, entry: &StoreEntry, put: &Put<'_>) -> bool {
-        if purge::is_denied(&self.policy, entry) {
-            return false;
-        }
-        // The validator does not apply to the application's own records.
-        if put.own.is_some() {
-            return true;
-        }
-        let slot = put.record.slot();
-        let held = || match self.pending.get(&slot) {
-            Some(pending) => pending.clone(),
-            None => self.reader.get(&slot).ok().flatten().map(|stored| stored.raw),
-        };
-        match self.policy.may_replace(held, put.record, unix_now()) {
-            Ok(()) => true,
-            Err(until) => {
-                // Otherwise each comparison with a holder of this version would fetch it again. If the current record
-                // is removed earlier, this version returns with a STORE request or a comparison after `until`.
-                self.policy.note_unwanted(put.record, until);
-                false
-            }
-        }
-    }
-
-    fn note_stored(&mut self, record: &Record) {
-        // Immutable records have a single version.
-        if self.policy.chooses() && record.kind() != Kind::Immutable {
-            self.pending.insert(record.slot(), Some(record.as_raw().clone()));
-        }
-    }
-
-    fn note_removed(&mut self, slot: &Slot) {
-        if self.policy.chooses() && slot.kind != Kind::Immutable {
-            self.pending.insert(*slot, None);
-        }
-    }
+    unflushed: HashMap<Slot, Option<RawRecord>>,
+    undeletable: BTreeSet<Slot>,
+    /// Writes that are answered after the next flush.
+    replies: Vec<(Callback, StoreReply)>,
+    /// When a failed store is checked again, and the delay before that check. `None` while the store works.
+    retry: Option<(Instant, Duration)>,
 }
 
 impl Writer {
-    pub(super) fn new(store: Store, policy: Arc<Policy>, counters: Arc<Counters>) -> Self {
-        let admission = Admission {
-            policy,
+    pub(super) fn new(store: Store, policy: Arc<Policy>, health: Arc<Health>) -> Self {
+        let writer = Self {
             reader: store.reader(),
-            pending: HashMap::new(),
-        };
-        Self {
             store,
-            admission,
-            counters,
+            policy,
+            health,
+            unflushed: HashMap::new(),
             undeletable: BTreeSet::new(),
-            done: Vec::new(),
+            replies: Vec::new(),
             retry: None,
-        }
-    }
-
-    /// Whether the store works. A failed store is checked again once its pause is over.
-    fn works(&mut self) -> bool {
-        let Some(retry) = self.retry else {
-            return true;
         };
-        if Instant::now() < retry.at {
-            return false;
-        }
-        match self.store.check() {
-            Ok(()) => {
-                self.retry = None;
-                self.counters.health.note_success();
-                true
-            }
-            Err(error) => {
-                self.note_error(&error);
-                false
-            }
-        }
-    }
-
-    fn note_error(&mut self, error: &StoreError) {
-        self.counters.health.note_error(error);
-        let now = Instant::now();
-        let pause = match self.retry {
-            _ if !is_lasting(error) => return,
-            // Several writes of one batch may fail; they count as one failure.
-            Some(retry) if now < retry.at => return,
-            Some(retry) => (retry.pause * 2).min(LONGEST_PAUSE),
-            None => FIRST_PAUSE,
-        };
-        let at = now + pause;
-        self.retry = Some(Retry { at, pause });
+        writer.update_stats();
+        writer
     }
 
     /// Runs until all senders are dropped.
@@ -155,9 +87,9 @@ impl Writer {
         while let Ok(first) = waiting.recv() {
             for write in std::iter::once(first).chain(waiting.try_iter().take(MAX_BATCH - 1)) {
                 match write {
-                    Write::Answered(kind, answer) => {
-                        let reply = self.apply(kind);
-                        self.done.push((answer, reply));
+                    Write::Change(change, done) => {
+                        let reply = self.apply(change);
+                        self.replies.push((done, reply));
                     }
                     Write::Discard(slot) => {
                         // In a batch of its own: if the removal fails, other writes must not fail with it.
@@ -165,8 +97,7 @@ impl Writer {
                         self.discard(slot);
                     }
                     Write::Check => {
-                        let (at, pause) = (Instant::now(), FIRST_PAUSE);
-                        self.retry.get_or_insert(Retry { at, pause });
+                        self.retry.get_or_insert_with(|| (Instant::now(), FIRST_PAUSE));
                         self.works();
                     }
                 }
@@ -175,41 +106,45 @@ impl Writer {
         }
     }
 
-    fn apply(&mut self, kind: WriteKind) -> StoreReply {
+    fn apply(&mut self, change: Change) -> StoreReply {
         if !self.works() {
-            self.counters.failures.fetch_add(1, Ordering::Relaxed);
+            self.health.count(|stats| stats.failures += 1);
             return StoreReply::Failed;
         }
-        match kind {
-            WriteKind::Put {
-                entries,
-                due,
-                own,
-                source,
-                sender,
-            } => self.put(entries, due, own, (source, sender)),
-            WriteKind::Expire { now, limit } => match self.store.expire(now, limit) {
-                Ok(removed) => StoreReply::Expired {
-                    more: removed >= limit,
-                },
-                Err(error) => {
-                    self.note_error(&error);
-                    StoreReply::Failed
-                }
-            },
-            WriteKind::Remove { slots } => {
-                for slot in slots {
-                    if let Err(error) = self.remove(&slot) {
-                        self.note_error(&error);
-                        return StoreReply::Failed;
-                    }
-                }
-                StoreReply::Expired { more: false }
-            }
-        }
+        change(self).unwrap_or_else(|error| {
+            self.on_error(&error);
+            StoreReply::Failed
+        })
     }
 
-    fn put(
+    /// Whether the store works. A failed store is checked again once its delay is over.
+    fn works(&mut self) -> bool {
+        if self.retry.is_some_and(|(at, _)| Instant::now() >= at) {
+            match self.store.check() {
+                Ok(()) => {
+                    self.retry = None;
+                    self.health.on_success();
+                }
+                Err(error) => self.on_error(&error),
+            }
+        }
+        self.retry.is_none()
+    }
+
+    fn on_error(&mut self, error: &StoreError) {
+        self.health.on_error(error);
+        let now = Instant::now();
+        let delay = match self.retry {
+            _ if !is_lasting(error) => return,
+            // Several writes of one batch may fail; they count as one failure.
+            Some((at, _)) if now < at => return,
+            Some((_, delay)) => (delay * 2).min(LONGEST_PAUSE),
+            None => FIRST_PAUSE,
+        };
+        self.retry = Some((now + delay, delay));
+    }
+
+    pub(super) fn put(
         &mut self,
         entries: Vec<StoreEntry>,
         due: UnixTime,
@@ -233,44 +168,76 @@ impl Writer {
                 source,
                 sender,
             };
-            if !self.admission.admits(&entry, &put) {
+            if !self.admits(&put) {
                 verdicts.push(Verdict::Refused(RecordError::Denied));
                 continue;
             }
-            let verdict = match self.store.put(put) {
-                Err(StoreError::BatchFull) => {
-                    if !self.flush() {
-                        verdicts.fill(Verdict::Failed);
-                    }
-                    self.store.put(put)
+            let mut verdict = self.store.put(put);
+            if matches!(verdict, Err(StoreError::BatchFull)) {
+                if !self.flush() {
+                    verdicts.fill(Verdict::Failed);
                 }
-                other => other,
-            };
+                verdict = self.store.put(put);
+            }
             if matches!(verdict, Ok(Verdict::Stored)) {
-                self.admission.note_stored(record);
+                self.track_change(record.slot(), Some(record.as_raw()));
             }
             verdicts.push(verdict.unwrap_or_else(|error| {
-                self.note_error(&error);
-                self.counters.failures.fetch_add(1, Ordering::Relaxed);
+                self.on_error(&error);
+                self.health.count(|stats| stats.failures += 1);
                 Verdict::Failed
             }));
-            self.counters.puts.fetch_add(1, Ordering::Relaxed);
+            self.health.count(|stats| stats.puts += 1);
         }
         StoreReply::Put(verdicts)
     }
 
-    fn remove(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let removed = match self.store.remove(slot) {
-            Err(StoreError::BatchFull) => {
-                self.flush();
-                self.store.remove(slot)
-            }
-            other => other,
-        };
-        if matches!(removed, Ok(true)) {
-            self.admission.note_removed(slot);
+    fn admits(&self, put: &Put<'_>) -> bool {
+        // The deny list may have changed since the record was accepted, and own records are republished unchecked.
+        if self.policy.denied().has_record(put.record) {
+            return false;
         }
-        removed
+        let slot = put.record.slot();
+        let stored = || match self.unflushed.get(&slot) {
+            Some(unflushed) => unflushed.clone(),
+            None => self.reader.get(&slot).ok().flatten().map(|stored| stored.raw),
+        };
+        // The validator does not apply to the application's own records.
+        if put.own.is_none()
+            && let Err(until) = self.policy.may_replace(stored, put.record, unix_now())
+        {
+            // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
+            // removed earlier, this version returns with a STORE request or a comparison after `until`.
+            self.policy.note_unwanted(put.record, until);
+            return false;
+        }
+        true
+    }
+
+    fn track_change(&mut self, slot: Slot, record: Option<&RawRecord>) {
+        // Immutable records have a single version.
+        if self.policy.has_validator() && slot.kind != Kind::Immutable {
+            self.unflushed.insert(slot, record.cloned());
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: UnixTime, limit: usize) -> Result<StoreReply, StoreError> {
+        let more = self.store.expire(now, limit)? >= limit;
+        Ok(StoreReply::Expired { more })
+    }
+
+    pub(super) fn remove(&mut self, slots: &[Slot]) -> Result<StoreReply, StoreError> {
+        for slot in slots {
+            let mut removed = self.store.remove(slot);
+            if matches!(removed, Err(StoreError::BatchFull)) {
+                self.flush();
+                removed = self.store.remove(slot);
+            }
+            if removed? {
+                self.track_change(*slot, None);
+            }
+        }
+        Ok(StoreReply::Expired { more: false })
     }
 
     /// Removes a damaged record. If this fails, it is not tried again.
@@ -280,15 +247,12 @@ impl Writer {
         }
         let discarded = self.store.discard(&slot);
         let discarded = discarded.and_then(|discarded| self.store.flush().map(|()| discarded));
-        self.counters.note_usage(self.store.usage());
+        self.update_stats();
         match discarded {
-            Ok(discarded) => {
-                let discarded = u64::from(discarded);
-                self.counters.discarded.fetch_add(discarded, Ordering::Relaxed);
-            }
+            Ok(discarded) => self.health.count(|stats| stats.discarded += u64::from(discarded)),
             Err(error) => {
                 tracing::error!(key = %slot.key, %error, "a damaged record could not be removed; check the disk");
-                self.counters.failures.fetch_add(1, Ordering::Relaxed);
+                self.health.count(|stats| stats.failures += 1);
                 self.undeletable.insert(slot);
             }
         }
@@ -298,33 +262,34 @@ impl Writer {
     /// whether it succeeded.
     fn flush(&mut self) -> bool {
         let started = Instant::now();
-        let flushed = match self.retry {
-            None => self.store.flush(),
-            // Earlier writes of this batch must not be acknowledged either.
-            Some(_) => Err(StoreError::Closed),
-        };
-        let counters = &self.counters;
-        counters.flushes.fetch_add(1, Ordering::Relaxed);
-        let micros = started.elapsed().as_micros() as u64;
-        counters.flush_micros.fetch_add(micros, Ordering::Relaxed);
-        counters.note_usage(self.store.usage());
-        *counters.evictions.lock().unwrap_or_else(PoisonError::into_inner) = self.store.eviction_stats();
-        self.admission.pending.clear();
-        if let Err(error) = &flushed {
-            counters
-                .failures
-                .fetch_add(self.done.len() as u64, Ordering::Relaxed);
-            if self.retry.is_none() {
-                self.note_error(error);
-            }
+        // If the store has failed, earlier writes of this batch must not be acknowledged either.
+        let flushed =
+            self.retry.is_none() && self.store.flush().map_err(|error| self.on_error(&error)).is_ok();
+        self.health.count(|stats| {
+            stats.flushes += 1;
+            stats.flush_micros += started.elapsed().as_micros() as u64;
+            stats.failures += if flushed { 0 } else { self.replies.len() as u64 };
+        });
+        self.update_stats();
+        self.unflushed.clear();
+        for (done, reply) in self.replies.drain(..) {
+            done(if flushed { reply } else { StoreReply::Failed });
         }
-        for (answer, reply) in self.done.drain(..) {
-            answer(if flushed.is_ok() {
-                reply
-            } else {
-                StoreReply::Failed
-            });
-        }
-        flushed.is_ok()
+        flushed
+    }
+
+    /// Copies the counters of the store.
+    fn update_stats(&self) {
+        let (usage, evictions) = (self.store.usage(), self.store.eviction_stats());
+        self.health.count(|stats| {
+            stats.records = usage.records;
+            stats.bytes = usage.bytes;
+            stats.evicted = evictions.evicted;
+            stats.displaced = evictions.displaced;
+            stats.full_store = evictions.full_store;
+            stats.full_source = evictions.full_source;
+            stats.full_key = evictions.full_key;
+            stats.full_own = evictions.full_own;
+        });
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use kad_core::{Key, NetworkId, Parameters, Rules, UnixTime};
 use kad_store::{Limits, RedbBackend, RedbConfig, Store, StoreError};
 
-use super::{Listing, listing, own_slots};
+use super::{Listing, OwnRecords};
 use crate::error::SpawnError;
 use crate::files::pinned::{PinError, PinnedFiles};
 use crate::storage::data_directory::DataDirectory;
@@ -18,7 +18,7 @@ pub struct Holdings {
     _directory: DataDirectory,
 }
 
-/// Result of [`Holdings::unpin`].
+/// Result of unpinning.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Forgotten {
@@ -28,6 +28,17 @@ pub struct Forgotten {
     pub shared: u64,
     /// Whether the key was on the list of pinned files.
     pub was_listed: bool,
+}
+
+impl Forgotten {
+    /// `None` if nothing was pinned.
+    pub(super) fn new(records: u64, shared: u64, was_listed: bool) -> Option<Self> {
+        (records > 0 || shared > 0 || was_listed).then_some(Self {
+            records,
+            shared,
+            was_listed,
+        })
+    }
 }
 
 /// Why a data directory cannot be used.
@@ -91,12 +102,7 @@ impl Holdings {
     /// # Errors
     /// [`HoldingsError::Store`].
     pub fn list(&self, now: UnixTime) -> Result<Listing, HoldingsError> {
-        Ok(listing(
-            &self.store.reader(),
-            &self.rules,
-            &self.pinned.keys(),
-            now,
-        )?)
+        Ok(OwnRecords::read(&self.store.reader(), &self.rules, now)?.list(&self.pinned.keys())?)
     }
 
     /// Unpins a file, a value or a mutable record and removes it from the store. If this node is among the nearest to
@@ -106,23 +112,18 @@ impl Holdings {
     /// # Errors
     /// [`HoldingsError`]; some records may have been removed. Repeat the call to remove the others.
     pub fn unpin(&mut self, key: Key, now: UnixTime) -> Result<Option<Forgotten>, HoldingsError> {
-        let found = own_slots(&self.store.reader(), &self.rules, &self.pinned.keys(), key, now)?;
-        let mut forgotten = Forgotten {
-            records: 0,
-            shared: found.shared,
-            was_listed: self.pinned.remove(key)?,
-        };
-        for slot in found.slots {
-            let removed = match self.store.remove(&slot) {
-                Err(StoreError::BatchFull) => {
-                    self.store.flush()?;
-                    self.store.remove(&slot)?
-                }
+        let reader = self.store.reader();
+        let own = OwnRecords::read(&reader, &self.rules, now)?;
+        let (slots, shared) = own.slots_of(key, &self.pinned.keys())?;
+        let was_listed = self.pinned.remove(key)?;
+        let mut removed = 0;
+        for slot in slots {
+            removed += u64::from(match self.store.remove(&slot) {
+                Err(StoreError::BatchFull) => self.store.flush().and_then(|()| self.store.remove(&slot))?,
                 other => other?,
-            };
-            forgotten.records += u64::from(removed);
+            });
         }
         self.store.flush()?;
-        Ok((forgotten != Forgotten::default()).then_some(forgotten))
+        Ok(Forgotten::new(removed, shared, was_listed))
     }
 }

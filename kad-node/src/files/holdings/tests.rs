@@ -4,7 +4,7 @@ use kad_core::{Duration, Keypair, MutableVersion, NetworkId, Parameters};
 use kad_store::{Limits, MemoryBackend, Put, Store};
 
 use super::*;
-use crate::files::Survey;
+use crate::files::tree::Format;
 
 const NOW: UnixTime = UnixTime::from_secs(1000);
 const END: UnixTime = UnixTime::from_secs(5000);
@@ -12,6 +12,12 @@ const END: UnixTime = UnixTime::from_secs(5000);
 fn rules(network: &str) -> Rules {
     let parameters = Parameters::default();
     Rules::new(NetworkId::new(network, &parameters), &parameters)
+}
+
+fn listing(store: &Store, network: &str) -> Listing {
+    let reader = store.reader();
+    let own = OwnRecords::read(&reader, &rules(network), NOW);
+    own.unwrap().list(&[]).unwrap()
 }
 
 fn put(store: &mut Store, record: &Record, own: bool) {
@@ -32,7 +38,7 @@ fn holdings_beyond_the_limit_of_a_listing_are_counted() {
     let of_others = Record::immutable(b"of others", END, &rules("test"), NOW).unwrap();
     put(&mut store, &of_others, false);
     store.flush().unwrap();
-    let listing = listing(&store.reader(), &rules("test"), &[], NOW).unwrap();
+    let listing = listing(&store, "test");
     assert_eq!((listing.holdings.len(), listing.more), (MAX_LISTED, 7));
     assert!(listing.holdings.is_sorted_by_key(|holding| holding.key));
 }
@@ -50,11 +56,7 @@ fn records_of_another_network_are_counted_as_damaged() {
     let record = Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules("test"), NOW).unwrap();
     put(&mut store, &record, true);
     store.flush().unwrap();
-    let damaged = |network: &str| {
-        listing(&store.reader(), &rules(network), &[], NOW)
-            .unwrap()
-            .damaged
-    };
+    let damaged = |network: &str| listing(&store, network).damaged;
     assert_eq!((damaged("test"), damaged("other")), (0, 1));
 }
 
@@ -71,7 +73,7 @@ fn unreadable_records_are_counted_as_damaged() {
     store.flush().unwrap();
     let damaged = keys.iter().step_by(500);
     damaged.for_each(|key| crate::observed::damage(&backend, *key));
-    let listing = listing(&store.reader(), &rules("test"), &[], NOW).unwrap();
+    let listing = listing(&store, "test");
     assert_eq!((listing.damaged, listing.holdings.len()), (5, 2 * PAGE - 5));
 }
 
@@ -81,19 +83,13 @@ fn the_sample_of_a_file_is_limited_sorted_and_begins_with_its_root() {
     for count in [1_u64, 2, 31, 32, 33, 34, 64, 65, 1000, 100_000] {
         let keys: BTreeSet<Key> = (0..count).map(|n| Key::from_limbs([n * 7, 0, 0, 1])).collect();
         let tree = Tree {
-            survey: Survey {
-                chunks: count,
-                parity: 0,
-                indexes: 1,
-                bytes: count,
-                is_encrypted: false,
-                replicas: ReplicaClass::All,
-                code: None,
-            },
+            format: Format::default(),
+            bytes: count,
+            positions: count + 1,
             keys: keys.into_iter().chain([root]).collect(),
             is_complete: true,
         };
-        let holding = file(root, &tree, &BTreeMap::new());
+        let holding = Holding::file(root, &tree, |_| false);
         assert_eq!((holding.records, holding.missing), (count + 1, count + 1));
         assert_eq!(holding.sample[0], root);
         let (sample, most) = (holding.sample.len() as u64, MAX_SAMPLE + 1);

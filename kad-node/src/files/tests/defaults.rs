@@ -1,6 +1,6 @@
 //! Files stored with the default options: a quarter of the replicas, and five parity chunks per 20 data chunks.
 
-use super::super::{DEFAULT_CODE, Reference};
+use super::super::DEFAULT_CODE;
 use super::*;
 
 const QUARTER: Content = Content::Plain(ReplicaClass::Quarter);
@@ -22,7 +22,7 @@ async fn store(map: &Map, bytes: &[u8]) -> StoredFile<u32> {
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = get::fetch(map, plan(), FetchOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(map, plan(), FetchOptions::default(), file, &mut sink, |_| ()).await;
     (fetched, sink)
 }
 

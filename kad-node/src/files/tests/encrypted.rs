@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
+use super::super::Secret;
 use super::super::encryption::tests::secret;
-use super::super::{Reference, Secret};
 use super::*;
 
 /// Bytes of an encrypted chunk, half of them its authentication tag.
@@ -29,7 +29,7 @@ async fn store(map: &Map, bytes: &[u8], secret: &Secret) -> StoredFile<u32> {
 
 async fn fetch(map: &Map, file: &Reference) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = get::fetch(map, plan(4), FetchOptions::default(), file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(map, plan(4), FetchOptions::default(), file, &mut sink, |_| ()).await;
     (fetched, sink)
 }
 
@@ -106,7 +106,7 @@ proptest! {
             let (mut sink, mut seen) = (Vec::new(), Vec::new());
             let options = FetchOptions::default();
             let file = stored.reference();
-            get::fetch(&map, plan(parallel), options, &file, &mut sink, |at| seen.push(at)).await.unwrap();
+            fetch_with(&map, plan(parallel), options, &file, &mut sink, |at| seen.push(at)).await.unwrap();
             prop_assert!(sink == bytes);
             let last: &Progress = seen.last().unwrap();
             prop_assert_eq!((last.bytes, last.total), (bytes.len() as u64, Some(bytes.len() as u64)));
@@ -212,7 +212,7 @@ async fn an_encrypted_file_above_the_size_limit_is_refused_at_its_root_or_at_its
         let options = FetchOptions::default().max_bytes(most);
         map.calls.lock().unwrap().gets = 0;
         let file = stored.reference();
-        let fetched = get::fetch(&map, plan(4), options, &file, tokio::io::sink(), |_| ()).await;
+        let fetched = fetch_with(&map, plan(4), options, &file, tokio::io::sink(), |_| ()).await;
         (
             fetched.map(|fetched| fetched.bytes),
             map.calls.lock().unwrap().gets,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::record::{Content, immutable_key};
-use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime, Verdict};
+use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime};
 
 use crate::files::chunks::Chunks;
 use crate::{NodeError, PutOptions, Stored, Value};
@@ -139,7 +139,6 @@ impl Chunks for Map {
             holders: Vec::new(),
             local: true,
             refused: 0,
-            pinned: options.pin.then_some(Verdict::Stored),
             seq: 0,
             expires: UnixTime::from_secs(1000),
             effort: QueryStats {

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use proptest::sample::subsequence;
 
 use super::super::encryption::tests::secret;
-use super::super::{Code, Reference, Repair};
+use super::super::{Code, Repair};
 use super::*;
 
 /// Two stripes of ten chunks and six parity chunks per index node, so that trees have several levels.
@@ -34,7 +34,7 @@ async fn fetch(
     options: FetchOptions,
 ) -> (Result<FetchedFile, GetFileError>, Vec<u8>) {
     let mut sink = Vec::new();
-    let fetched = get::fetch(map, plan(4), options, file, &mut sink, |_| ()).await;
+    let fetched = fetch_with(map, plan(4), options, file, &mut sink, |_| ()).await;
     (fetched, sink)
 }
 
@@ -108,7 +108,7 @@ async fn a_stripe_of_any_code_and_length_survives_the_loss_of_as_many_chunks_as_
             }
             let mut sink = Vec::new();
             let file = stored.reference();
-            let fetched = get::fetch(&map, plan(3), FetchOptions::default(), &file, &mut sink, |_| ()).await;
+            let fetched = fetch_with(&map, plan(3), FetchOptions::default(), &file, &mut sink, |_| ()).await;
             fetched.unwrap();
             assert!(sink == bytes, "{length} bytes with {data}+{parity}");
         }
@@ -146,7 +146,7 @@ proptest! {
             map.calls.lock().unwrap().most_in_flight = 0;
             let mut sink = Vec::new();
             let file = stored.reference();
-            let fetched = get::fetch(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
+            let fetched = fetch_with(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
             prop_assert!(map.most_in_flight() <= parallel);
             let lost_data = lost.iter().filter(|position| **position < 10).count() as u64;
             match fetched {
@@ -288,7 +288,7 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
     let options = FetchOptions::default().repair(Repair::default());
     let mut sink = Vec::new();
     let file = stored.reference();
-    let fetched = get::fetch(&map, super::plan(4), options, &file, &mut sink, |_| ())
+    let fetched = fetch_with(&map, super::plan(4), options, &file, &mut sink, |_| ())
         .await
         .unwrap();
     assert!(sink == bytes);
@@ -301,7 +301,7 @@ async fn files_without_parity_are_repaired_and_failed_repairs_are_counted() {
 
     let small = super::store(&map, b"one").await.unwrap();
     map.lacking.lock().unwrap().insert(small.key);
-    let fetched = get::fetch(
+    let fetched = fetch_with(
         &map,
         super::plan(4),
         options,

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::super::encryption::tests::secret;
 use super::super::stripe::Upkeep;
-use super::super::{Code, Repair, RepairedFile, tend};
+use super::super::{Code, Repair, tend};
 use super::*;
 
 /// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
@@ -23,9 +23,9 @@ async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> S
     stored.unwrap()
 }
 
-async fn pin(map: &Map, key: Key) -> Result<RepairedFile, GetFileError> {
+async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
     let upkeep = Upkeep::Pin(Repair::default());
-    tend::maintain(map, plan(), key, u64::MAX, upkeep, |_| ()).await
+    tend::maintain(map, plan(), key, FetchOptions::default(), upkeep, |_| ()).await
 }
 
 fn all(map: &Map) -> HashSet<Key> {
@@ -41,7 +41,10 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
             let upkeep = Upkeep::Pin(Repair::default());
-            let pinned = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |at| seen.push(at)).await;
+            let pinned = tend::maintain(&map, plan(), stored.key, FetchOptions::default(), upkeep, |at| {
+                seen.push(at);
+            })
+            .await;
             let pinned = pinned.unwrap();
             assert_eq!(*map.pinned.lock().unwrap(), all(&map));
             assert_eq!(
@@ -123,7 +126,7 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
         .unwrap();
     map.values.lock().unwrap().remove(&lost);
     let upkeep = Upkeep::Repair(Repair::default());
-    let repaired = tend::maintain(&map, plan(), stored.key, u64::MAX, upkeep, |_| ())
+    let repaired = tend::maintain(&map, plan(), stored.key, FetchOptions::default(), upkeep, |_| ())
         .await
         .unwrap();
     assert_eq!(
@@ -151,9 +154,16 @@ async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pin
     for length in [20, 500] {
         let stored = store(&map, false, None, length).await;
         let upkeep = Upkeep::Pin(Repair::default());
-        let error = tend::maintain(&map, plan(), stored.key, length - 1, upkeep, |_| ())
-            .await
-            .unwrap_err();
+        let error = tend::maintain(
+            &map,
+            plan(),
+            stored.key,
+            FetchOptions::default().max_bytes(length - 1),
+            upkeep,
+            |_| (),
+        )
+        .await
+        .unwrap_err();
         assert!(matches!(error, GetFileError::TooLarge { .. }), "{error}");
         assert!(map.pinned.lock().unwrap().is_empty());
     }

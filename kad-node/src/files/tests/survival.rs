@@ -53,7 +53,7 @@ async fn a_file_is_fetched_if_and_only_if_all_index_nodes_and_enough_chunks_of_e
         }
         let mut sink = Vec::new();
         let file = stored.reference();
-        let fetched = get::fetch(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
+        let fetched = fetch_with(&map, plan, FetchOptions::default(), &file, &mut sink, |_| ()).await;
         assert_eq!(
             fetched.is_ok(),
             lost_indexes == 0 && enough,

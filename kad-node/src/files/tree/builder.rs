@@ -11,7 +11,7 @@ use super::{Format, Index, MAX_LEVEL, Shape};
 /// A full node is returned only once another one follows on its level, because until then it may be the root. At most
 /// [`MAX_LEVEL`] nodes are held, about 240 KiB.
 #[derive(Debug)]
-pub(in super::super) struct TreeBuilder {
+pub(crate) struct TreeBuilder {
     shape: Shape,
     /// The incomplete nodes, from level 1 upwards, at most [`MAX_LEVEL`].
     levels: Vec<Partial>,
@@ -29,24 +29,15 @@ struct Partial {
 
 /// A complete index node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Node {
-    pub(in super::super) key: Key,
-    pub(in super::super) level: u8,
-    pub(in super::super) bytes: Bytes,
-}
-
-/// The record whose key is the key of the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) enum Root {
-    /// The single chunk of the file.
-    Chunk(Key),
-    /// The topmost index node. No other call returns it.
-    Index(Node),
+pub(crate) struct Node {
+    pub(crate) key: Key,
+    pub(crate) level: u8,
+    pub(crate) bytes: Bytes,
 }
 
 /// Why a stripe was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) enum BuildError {
+pub(crate) enum BuildError {
     /// The tree has [`MAX_LEVEL`] levels and is full.
     Full,
     /// A chunk or stripe is too long, follows a short one, or is empty but not the only one.
@@ -54,7 +45,7 @@ pub(in super::super) enum BuildError {
 }
 
 impl TreeBuilder {
-    pub(in super::super) const fn new(shape: Shape) -> Self {
+    pub(crate) const fn new(shape: Shape) -> Self {
         Self {
             shape,
             levels: Vec::new(),
@@ -65,12 +56,8 @@ impl TreeBuilder {
 
     /// Adds the next stripe, data chunks with their lengths and then parity chunks, and returns the index nodes that
     /// this completes, at most one per level. Without an erasure code, a stripe is one chunk.
-    pub(in super::super) fn push(
-        &mut self,
-        data: &[(Key, u64)],
-        parity: &[Key],
-    ) -> Result<Vec<Node>, BuildError> {
-        let chunk = self.shape.chunk();
+    pub(crate) fn push(&mut self, data: &[(Key, u64)], parity: &[Key]) -> Result<Vec<Node>, BuildError> {
+        let chunk = self.shape.chunk;
         let length: u64 = data.iter().map(|(_, length)| length).sum();
         let full = (data.len() as u64).saturating_mul(chunk);
         let lengths_fit = match data {
@@ -80,58 +67,46 @@ impl TreeBuilder {
                 (1..=chunk).contains(last) && whole.iter().all(|(_, length)| *length == chunk)
             }
         };
-        if self.ended || !lengths_fit || data.len() as u64 > self.shape.data() {
+        if self.ended || !lengths_fit || data.len() as u64 > self.shape.data {
             return Err(BuildError::Length);
         }
         if self.total >= self.shape.capacity(MAX_LEVEL) {
             return Err(BuildError::Full);
         }
-        self.ended = length < full || (data.len() as u64) < self.shape.data();
+        self.ended = length < full || (data.len() as u64) < self.shape.data;
         self.total += length;
-        let keys: Vec<u8> = data
-            .iter()
-            .map(|(key, _)| key)
-            .chain(parity)
-            .flat_map(|key| key.to_bytes())
-            .collect();
+        let keys = data.iter().map(|(key, _)| key).chain(parity);
+        let keys: Vec<u8> = keys.flat_map(|key| key.to_bytes()).collect();
         let mut complete = Vec::new();
         self.add(0, &keys, length, &mut complete);
         Ok(complete)
     }
 
-    /// Returns the remaining nodes, children before parents, and the root. `None` if no chunk was added: an empty file
-    /// has one chunk of length 0.
-    pub(in super::super) fn finish(mut self) -> Option<(Vec<Node>, Root)> {
+    /// Returns the remaining nodes, children before parents, so the root is the last. A single chunk is its own root,
+    /// unless it is encrypted: then an index node holds the commitment.
+    pub(crate) fn finish(mut self) -> Vec<Node> {
         let mut complete = Vec::new();
         let mut level = 0;
         while level + 1 < self.levels.len() {
             self.close(level, &mut complete);
             level += 1;
         }
-        let top = self.levels.pop()?;
-        let format = self.shape.format();
-        let only_chunk = level == 0 && self.total <= self.shape.chunk() && format.commitment.is_none();
-        let root = match top.keys.first_chunk() {
-            Some(only) if only_chunk => Root::Chunk(Key::from_bytes(*only)),
-            _ => Root::Index(node(format, level, &top)),
-        };
-        Some((complete, root))
+        let format = self.shape.format;
+        if self.total > self.shape.chunk || format.commitment.is_some() {
+            complete.extend(self.levels.last().map(|top| node(format, level, top)));
+        }
+        complete
     }
 
     fn add(&mut self, level: usize, keys: &[u8], total: u64, complete: &mut Vec<Node>) {
         let full = match level {
-            0 => self.shape.stripes(),
+            0 => self.shape.stripes,
             _ => self.shape.most_children(level as u8 + 1),
         };
-        if self
-            .levels
-            .get(level)
-            .is_some_and(|partial| partial.units >= full)
-        {
-            self.close(level, complete);
-        }
         if self.levels.len() == level {
             self.levels.push(Partial::default());
+        } else if self.levels[level].units >= full {
+            self.close(level, complete);
         }
         let partial = &mut self.levels[level];
         partial.keys.extend(keys);
@@ -142,7 +117,7 @@ impl TreeBuilder {
     /// Completes the node of a level and adds its key to the level above.
     fn close(&mut self, level: usize, complete: &mut Vec<Node>) {
         let partial = std::mem::take(&mut self.levels[level]);
-        let node = node(self.shape.format(), level, &partial);
+        let node = node(self.shape.format, level, &partial);
         let key = node.key;
         complete.push(node);
         self.add(level + 1, &key.to_bytes(), partial.total, complete);
@@ -164,9 +139,9 @@ fn node(format: Format, level: usize, partial: &Partial) -> Node {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::super::code::Code;
     use super::super::shape::tests::{limits, shape};
     use super::*;
+    use crate::files::Code;
 
     /// A key that contains the number of its chunk.
     fn key(chunk: u64) -> Key {
@@ -179,19 +154,19 @@ mod tests {
 
     /// A simple implementation for comparison: it holds all keys of a level and groups them until one is left. The
     /// children of a level 1 node are stripes.
-    fn oracle(lengths: &[u64], shape: Shape) -> (Vec<Node>, Root) {
-        let format = shape.format();
-        let stripes = lengths.chunks(shape.data() as usize).zip(0..);
+    fn oracle(lengths: &[u64], shape: Shape) -> (Vec<Node>, Option<Node>) {
+        let format = shape.format;
+        let stripes = lengths.chunks(shape.data as usize).zip(0..);
         let mut level: Vec<(Vec<Key>, u64)> = stripes
             .map(|(stripe, number)| {
-                let first = number * shape.data();
+                let first = number * shape.data;
                 let data = (first..).take(stripe.len()).map(key);
-                let keys = data.chain(parity(number, shape.parity())).collect();
+                let keys = data.chain(parity(number, shape.parity)).collect();
                 (keys, stripe.iter().sum())
             })
             .collect();
         let mut nodes: Vec<Node> = Vec::new();
-        let mut fan_out = shape.stripes();
+        let mut fan_out = shape.stripes;
         for number in 1.. {
             if level.len() == 1 && number > 1 || lengths.len() == 1 && format.commitment.is_none() {
                 break;
@@ -221,10 +196,8 @@ mod tests {
                 .collect();
             fan_out = shape.most_children(2);
         }
-        match nodes.pop() {
-            Some(root) => (nodes, Root::Index(root)),
-            None => (nodes, Root::Chunk(level[0].0[0])),
-        }
+        let root = nodes.pop();
+        (nodes, root)
     }
 
     fn lengths(total: u64, chunk: u64) -> Vec<u64> {
@@ -233,13 +206,13 @@ mod tests {
     }
 
     /// The nodes that a builder returns for a file, or the number of chunks that it took before it refused one.
-    fn build(lengths: &[u64], shape: Shape) -> Result<(Vec<Node>, Root), u64> {
+    fn build(lengths: &[u64], shape: Shape) -> Result<(Vec<Node>, Option<Node>), u64> {
         let mut builder = TreeBuilder::new(shape);
         let mut given = Vec::new();
-        for (stripe, number) in lengths.chunks(shape.data() as usize).zip(0..) {
-            let first = number * shape.data();
+        for (stripe, number) in lengths.chunks(shape.data as usize).zip(0..) {
+            let first = number * shape.data;
             let data: Vec<_> = (first..).map(key).zip(stripe.iter().copied()).collect();
-            match builder.push(&data, &parity(number, shape.parity())) {
+            match builder.push(&data, &parity(number, shape.parity)) {
                 Ok(nodes) => given.extend(nodes),
                 Err(refusal) => {
                     assert_eq!(refusal, BuildError::Full);
@@ -251,8 +224,8 @@ mod tests {
                 assert!(partial.keys.len() as u64 <= shape.most_children(level) * 32);
             }
         }
-        let (rest, root) = builder.finish().unwrap();
-        given.extend(rest);
+        given.extend(builder.finish());
+        let root = given.pop();
         Ok((given, root))
     }
 
@@ -288,7 +261,7 @@ mod tests {
         ) {
             let format = Format { code: Code::new(data, parity).ok(), ..Format::default() };
             let shape = limits(chunk, fan_out).shape(format).unwrap();
-            let lengths = lengths(total, shape.chunk());
+            let lengths = lengths(total, shape.chunk);
             let (mut given, root) = build(&lengths, shape).unwrap();
             let (mut wanted, wanted_root) = oracle(&lengths, shape);
             prop_assert_eq!(root, wanted_root);
@@ -316,7 +289,7 @@ mod tests {
             Err(BuildError::Length),
             "no chunk may follow a short one"
         );
-        assert_eq!(TreeBuilder::new(shape(10, 2)).finish(), None);
+        assert_eq!(TreeBuilder::new(shape(10, 2)).finish(), []);
     }
 
     #[test]

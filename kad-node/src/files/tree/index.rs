@@ -8,7 +8,7 @@ use super::super::encryption::{COMMITMENT, Commitment};
 use super::{Format, HEADER, IndexError, MAX_LEVEL, Shape, SizeLimits};
 
 const VERSION: u8 = 2;
-/// The encryption scheme of [`seal`](super::super::seal), the only one.
+/// The only encryption scheme, STREAM.
 const STREAM: u8 = 1;
 
 /// An index node whose fields are consistent with each other.
@@ -52,7 +52,7 @@ impl Index {
         let shape = limits.shape(format).ok_or(IndexError::NoRoom)?;
         if total == 0
             || total > shape.capacity(level)
-            || (format.commitment.is_some() && !total.is_multiple_of(shape.chunk()))
+            || (format.commitment.is_some() && !total.is_multiple_of(shape.chunk))
         {
             return Err(IndexError::Total { total, level });
         }
@@ -77,12 +77,12 @@ impl Index {
     pub(super) fn parse_root(bytes: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let root = Self::parse(bytes, limits)?;
         let (total, level, shape) = (root.total, root.level, root.shape);
-        let lower_would_do = total <= shape.capacity(level - 1);
+        let fits_lower_level = total <= shape.capacity(level - 1);
         // The single chunk of an encrypted file has a root, which holds the commitment.
-        match lower_would_do && !(level == 1 && shape.format().commitment.is_some()) {
-            true => Err(IndexError::Total { total, level }),
-            false => Ok(root),
+        if fits_lower_level && !(level == 1 && shape.format.commitment.is_some()) {
+            return Err(IndexError::Total { total, level });
         }
+        Ok(root)
     }
 
     /// Parses a node for a position below a root of this shape.
@@ -94,7 +94,7 @@ impl Index {
         shape: Shape,
     ) -> Result<Self, IndexError> {
         let node = Self::parse(bytes, limits)?;
-        if node.shape.format() != shape.format() {
+        if node.shape.format != shape.format {
             return Err(IndexError::OtherFormat);
         }
         if node.level != level {
@@ -355,7 +355,7 @@ mod tests {
         ) {
             let bytes = Bytes::from([header, keys].concat());
             if let Ok(index) = Index::parse(&bytes, limits(chunk, fan_out)) {
-                let format = index.shape.format();
+                let format = index.shape.format;
                 prop_assert_eq!(&Index::write(format, index.level, index.total, &index.keys), &bytes);
                 prop_assert!(index.total <= index.shape.capacity(index.level));
                 if index.level > 1 {

@@ -10,15 +10,17 @@ use super::{Index, IndexError, Shape, SizeLimits};
 /// Index nodes are untrusted: their level and total must match their position. At most [`MAX_LEVEL`](super::MAX_LEVEL)
 /// nodes are held, about 240 KiB.
 #[derive(Debug)]
-pub(in super::super) struct TreeReader {
+pub(crate) struct TreeReader {
     limits: SizeLimits,
-    shape: Shape,
+    pub(crate) shape: Shape,
+    /// Bytes of all data chunks; for an encrypted file this is more than its size.
+    pub(crate) total: u64,
     /// The open nodes from the root to the current position.
     path: Vec<Open>,
     /// The index node that [`open`](Self::open) needs next.
     wanted: Option<Position>,
+    /// Offset and number of the next stripe.
     offset: u64,
-    total: u64,
     stripes: u64,
 }
 
@@ -33,31 +35,44 @@ struct Open {
 
 /// A position in the tree and the record that belongs there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Position {
+pub(crate) struct Position {
     /// Key of the index node or chunk.
-    pub(in super::super) key: Key,
+    pub(crate) key: Key,
     /// Its level; 0 for a chunk.
-    pub(in super::super) level: u8,
+    pub(crate) level: u8,
     /// Offset of its first byte among the data chunks.
-    pub(in super::super) offset: u64,
+    pub(crate) offset: u64,
     /// Bytes of the data chunks in or below it.
-    pub(in super::super) length: u64,
+    pub(crate) length: u64,
 }
 
 /// Chunks that restore each other; without an erasure code a single chunk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) struct Stripe {
+pub(crate) struct Stripe {
     /// Number of the stripe in the file, from 0.
-    pub(in super::super) number: u64,
+    pub(crate) number: u64,
     /// Its data chunks, at least 1.
-    pub(in super::super) data: Vec<Position>,
+    pub(crate) data: Vec<Position>,
     /// Keys of its parity chunks.
-    pub(in super::super) parity: Vec<Key>,
+    pub(crate) parity: Vec<Key>,
+}
+
+impl Stripe {
+    /// Number of its data and parity chunks.
+    pub(crate) const fn len(&self) -> usize {
+        self.data.len() + self.parity.len()
+    }
+
+    /// The keys of its data chunks, then those of its parity chunks.
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let data = self.data.iter().map(|position| position.key);
+        data.chain(self.parity.iter().copied()).collect()
+    }
 }
 
 /// Result of [`TreeReader::step`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in super::super) enum Step {
+pub(crate) enum Step {
     /// The next stripe.
     Stripe(Stripe),
     /// This index node must be passed to [`TreeReader::open`] first. Until then, each call returns the same step.
@@ -67,7 +82,7 @@ pub(in super::super) enum Step {
 }
 
 impl TreeReader {
-    pub(in super::super) fn new(root: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
+    pub(crate) fn new(root: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let index = Index::parse_root(root, limits)?;
         Ok(Self {
             limits,
@@ -80,16 +95,7 @@ impl TreeReader {
         })
     }
 
-    /// Bytes of all data chunks; for an encrypted file this is more than its size.
-    pub(in super::super) const fn total(&self) -> u64 {
-        self.total
-    }
-
-    pub(in super::super) const fn shape(&self) -> Shape {
-        self.shape
-    }
-
-    pub(in super::super) fn step(&mut self) -> Step {
+    pub(crate) fn step(&mut self) -> Step {
         if let Some(wanted) = self.wanted {
             return Step::Index(wanted);
         }
@@ -116,7 +122,7 @@ impl TreeReader {
     }
 
     /// Takes the index node that [`step`](Self::step) requested. An invalid one is refused and changes nothing.
-    pub(in super::super) fn open(&mut self, bytes: &Bytes) -> Result<(), IndexError> {
+    pub(crate) fn open(&mut self, bytes: &Bytes) -> Result<(), IndexError> {
         if let Some(position) = self.wanted {
             let index = Index::parse_at(bytes, position.level, position.length, self.limits, self.shape)?;
             self.path.push(Open::new(index));
@@ -126,13 +132,10 @@ impl TreeReader {
     }
 
     /// Skips the index node that [`step`](Self::step) requested and all chunks below it.
-    pub(in super::super) fn skip(&mut self) {
+    pub(crate) fn skip(&mut self) {
         if let Some(position) = self.wanted.take() {
             self.offset += position.length;
-            self.stripes += position
-                .length
-                .div_ceil(self.shape.chunk())
-                .div_ceil(self.shape.data());
+            self.stripes += position.length.div_ceil(self.shape.chunk * self.shape.data);
         }
     }
 }
@@ -150,8 +153,8 @@ impl Open {
     fn stripe(&mut self, number: u64, offset: &mut u64) -> Option<Stripe> {
         let shape = self.index.shape;
         let mut data = Vec::new();
-        while (data.len() as u64) < shape.data() && self.passed < self.index.total {
-            let length = shape.chunk().min(self.index.total - self.passed);
+        while (data.len() as u64) < shape.data && self.passed < self.index.total {
+            let length = shape.chunk.min(self.index.total - self.passed);
             data.push(Position {
                 key: self.index.key(self.next)?,
                 level: 0,
@@ -165,10 +168,10 @@ impl Open {
         if data.is_empty() {
             return None;
         }
-        let parity: Option<Vec<Key>> = (self.next..self.next + shape.parity())
+        let parity: Option<Vec<Key>> = (self.next..self.next + shape.parity)
             .map(|position| self.index.key(position))
             .collect();
-        self.next += shape.parity();
+        self.next += shape.parity;
         Some(Stripe {
             number,
             data,
@@ -183,10 +186,10 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::super::code::Code;
     use super::super::shape::tests::{limits, shape};
-    use super::super::{Format, MAX_LEVEL, Root, TreeBuilder};
+    use super::super::{Format, MAX_LEVEL, TreeBuilder};
     use super::*;
+    use crate::files::Code;
 
     /// The key of a numbered chunk; `parity` is 0 for data chunks.
     fn key(parity: u64, number: u64) -> Key {
@@ -197,17 +200,15 @@ mod tests {
     fn build(total: u64, shape: Shape) -> Option<(HashMap<Key, Bytes>, Bytes)> {
         let mut builder = TreeBuilder::new(shape);
         let mut nodes = Vec::new();
-        let chunks: Vec<_> = (0..total.div_ceil(shape.chunk()))
-            .map(|i| (key(0, i), (total - i * shape.chunk()).min(shape.chunk())))
+        let chunks: Vec<_> = (0..total.div_ceil(shape.chunk))
+            .map(|i| (key(0, i), (total - i * shape.chunk).min(shape.chunk)))
             .collect();
-        for (stripe, number) in chunks.chunks(shape.data() as usize).zip(0..) {
-            let parity: Vec<_> = (1..=shape.parity()).map(|i| key(i, number)).collect();
+        for (stripe, number) in chunks.chunks(shape.data as usize).zip(0..) {
+            let parity: Vec<_> = (1..=shape.parity).map(|i| key(i, number)).collect();
             nodes.extend(builder.push(stripe, &parity).ok()?);
         }
-        let (rest, Root::Index(root)) = builder.finish()? else {
-            return None;
-        };
-        nodes.extend(rest);
+        nodes.extend(builder.finish());
+        let root = nodes.pop()?;
         Some((
             nodes.into_iter().map(|node| (node.key, node.bytes)).collect(),
             root.bytes,
@@ -226,7 +227,7 @@ mod tests {
                 return Ok(());
             };
             let mut reader = TreeReader::new(&root, limits(chunk, fan_out)).unwrap();
-            prop_assert_eq!(reader.total(), total);
+            prop_assert_eq!(reader.total, total);
             let (mut next, mut opened) = (0, 0);
             loop {
                 match reader.step() {
@@ -262,7 +263,7 @@ mod tests {
             let limits = limits(chunk, fan_out);
             let shape = limits.shape(format).unwrap();
             let Some((nodes, root)) = build(total, shape) else {
-                prop_assert!(total <= shape.chunk());
+                prop_assert!(total <= shape.chunk);
                 return Ok(());
             };
             let mut reader = TreeReader::new(&root, limits).unwrap();
@@ -275,8 +276,8 @@ mod tests {
                         prop_assert_eq!(stripe.parity, wanted);
                         prop_assert!(stripe.data.len() <= usize::from(data));
                         for position in stripe.data {
-                            let offset = next * shape.chunk();
-                            let length = (total - offset).min(shape.chunk());
+                            let offset = next * shape.chunk;
+                            let length = (total - offset).min(shape.chunk);
                             prop_assert_eq!(position, Position { key: key(0, next), level: 0, offset, length });
                             next += 1;
                         }
@@ -289,7 +290,7 @@ mod tests {
                     Step::Done => break,
                 }
             }
-            prop_assert_eq!(next, total.div_ceil(shape.chunk()));
+            prop_assert_eq!(next, total.div_ceil(shape.chunk));
             prop_assert_eq!(stripes, next.div_ceil(u64::from(data)));
             prop_assert_eq!(opened, nodes.len());
         }

@@ -4,22 +4,22 @@ use kad_core::{Content, ID_BYTES, ReplicaClass};
 
 use super::super::code::Code;
 use super::super::encryption::{self, Commitment};
-use super::{HEADER, MAX_CHUNK};
+use super::{HEADER, MAX_CHUNK, MAX_LEVEL};
 
 /// The format of a stored file. By default its chunks are plain, without parity, and have all replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in super::super) struct Format {
+pub(crate) struct Format {
     /// The erasure code, if there is parity.
-    pub(in super::super) code: Option<Code>,
+    pub(crate) code: Option<Code>,
     /// Commitment to the secret that encrypts the chunks, if they are encrypted.
-    pub(in super::super) commitment: Option<Commitment>,
+    pub(crate) commitment: Option<Commitment>,
     /// How many nodes hold each chunk.
-    pub(in super::super) replicas: ReplicaClass,
+    pub(crate) replicas: ReplicaClass,
 }
 
 impl Format {
     /// The content type of the chunks' records.
-    pub(in super::super) const fn chunks(self) -> Content {
+    pub(crate) const fn chunks(self) -> Content {
         Content::Plain(self.replicas)
     }
 
@@ -34,7 +34,7 @@ impl Format {
 
 /// The largest records of a tree. They follow from the network's parameters, so all nodes of a network agree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct SizeLimits {
+pub(crate) struct SizeLimits {
     /// Largest chunk in bytes.
     chunk: u64,
     /// Largest index node in bytes.
@@ -43,14 +43,14 @@ pub(in super::super) struct SizeLimits {
 
 impl SizeLimits {
     /// Limits of a network with this largest value in bytes: at most [`MAX_CHUNK`].
-    pub(in super::super) fn of_network(max_value: usize) -> Self {
+    pub(crate) fn of_network(max_value: usize) -> Self {
         let chunk = MAX_CHUNK.min(max_value as u64);
         Self { chunk, index: chunk }
     }
 
     /// The sizes of all trees of a format. `None` if an index node cannot hold two children or one stripe, or if an
     /// encrypted chunk has no space for content.
-    pub(in super::super) fn shape(self, format: Format) -> Option<Shape> {
+    pub(crate) fn shape(self, format: Format) -> Option<Shape> {
         let fan_out = self.index.saturating_sub(format.header() as u64) / ID_BYTES as u64;
         let (data, parity) = format
             .code
@@ -70,52 +70,31 @@ impl SizeLimits {
 
 /// The sizes shared by all trees of a network and a format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in super::super) struct Shape {
-    format: Format,
-    chunk: u64,
+pub(crate) struct Shape {
+    pub(crate) format: Format,
+    /// Bytes of every chunk but the last: 1 to [`MAX_CHUNK`].
+    pub(crate) chunk: u64,
     /// Most children of an index node above level 1.
     fan_out: u64,
     /// Data chunks of a full stripe; 1 if the file is not erasure-coded.
-    data: u64,
+    pub(crate) data: u64,
     /// Parity chunks of every stripe; 0 if the file is not erasure-coded.
-    parity: u64,
+    pub(crate) parity: u64,
     /// Stripes of a full index node of level 1.
-    stripes: u64,
+    pub(crate) stripes: u64,
 }
 
 impl Shape {
-    pub(in super::super) const fn format(self) -> Format {
-        self.format
-    }
-
-    /// Bytes of every chunk but the last: 1 to [`MAX_CHUNK`].
-    pub(in super::super) const fn chunk(self) -> u64 {
-        self.chunk
-    }
-
     /// Bytes of file content in a full chunk: all, less the authentication tag if it is encrypted.
-    pub(in super::super) const fn payload(self) -> u64 {
+    pub(crate) const fn payload(self) -> u64 {
         match self.format.commitment {
             Some(_) => self.chunk.saturating_sub(encryption::TAG as u64),
             None => self.chunk,
         }
     }
 
-    pub(in super::super) const fn data(self) -> u64 {
-        self.data
-    }
-
-    pub(in super::super) const fn parity(self) -> u64 {
-        self.parity
-    }
-
-    /// Stripes of a full index node of level 1.
-    pub(in super::super) const fn stripes(self) -> u64 {
-        self.stripes
-    }
-
     /// Most children of an index node of a level.
-    pub(in super::super) const fn most_children(self, level: u8) -> u64 {
+    pub(crate) const fn most_children(self, level: u8) -> u64 {
         match level {
             0 | 1 => self.stripes * (self.data + self.parity),
             _ => self.fan_out,
@@ -132,7 +111,7 @@ impl Shape {
     }
 
     /// Number of children of a node with this total, parity chunks included.
-    pub(super) fn children(self, level: u8, total: u64) -> u64 {
+    pub(crate) fn children(self, level: u8, total: u64) -> u64 {
         match level {
             0 | 1 => {
                 let chunks = total.div_ceil(self.chunk);
@@ -141,15 +120,22 @@ impl Shape {
             _ => total.div_ceil(self.capacity(level - 1)),
         }
     }
+
+    /// Number of index nodes of a tree with this total.
+    pub(crate) fn index_nodes(self, total: u64) -> u64 {
+        let per_level = (1..=MAX_LEVEL).map(|level| total.div_ceil(self.capacity(level)));
+        let below_root: u64 = per_level.filter(|nodes| *nodes > 1).sum();
+        below_root + 1
+    }
 }
 
 #[cfg(test)]
-pub(in super::super) mod tests {
-    use super::super::{MAX_CHILDREN, MAX_LEVEL};
+pub(crate) mod tests {
+    use super::super::MAX_CHILDREN;
     use super::*;
 
     /// Limits for small trees: chunks of `chunk` bytes, and `fan_out` children per index node.
-    pub(in super::super::super) fn limits(chunk: u64, fan_out: u64) -> SizeLimits {
+    pub(crate) fn limits(chunk: u64, fan_out: u64) -> SizeLimits {
         SizeLimits {
             chunk,
             index: HEADER as u64 + fan_out * ID_BYTES as u64,
@@ -157,7 +143,7 @@ pub(in super::super) mod tests {
     }
 
     /// The shape of plain files within such limits.
-    pub(in super::super::super) fn shape(chunk: u64, fan_out: u64) -> Shape {
+    pub(crate) fn shape(chunk: u64, fan_out: u64) -> Shape {
         limits(chunk, fan_out).shape(Format::default()).unwrap()
     }
 
@@ -191,13 +177,13 @@ pub(in super::super) mod tests {
             .unwrap();
         assert_eq!(
             (
-                erasure_coded.stripes(),
+                erasure_coded.stripes,
                 erasure_coded.most_children(1),
                 erasure_coded.most_children(2)
             ),
             (119, 1904, 1919)
         );
-        assert_eq!((erasure_coded.chunk(), erasure_coded.payload()), (61_440, 61_440));
+        assert_eq!((erasure_coded.chunk, erasure_coded.payload()), (61_440, 61_440));
         assert_eq!(erasure_coded.capacity(1), 1190 * 61_440);
         let both = SizeLimits::of_network(64 * 1024)
             .shape(Format {
@@ -215,7 +201,7 @@ pub(in super::super) mod tests {
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!(widest.stripes(), 7);
+        assert_eq!(widest.stripes, 7);
         assert!(widest.capacity(MAX_LEVEL) > 1 << 57);
         // Chunk lengths are even, and an index node must hold a whole stripe.
         let odd = SizeLimits::of_network(1023)
@@ -224,7 +210,7 @@ pub(in super::super) mod tests {
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!((odd.chunk(), odd.stripes()), (1022, 1));
+        assert_eq!((odd.chunk, odd.stripes), (1022, 1));
         assert_eq!(
             SizeLimits::of_network(HEADER + 16 * ID_BYTES - 1).shape(Format {
                 code,
@@ -249,7 +235,7 @@ pub(in super::super) mod tests {
         .shape(format)
         .unwrap();
         assert_eq!(
-            (shape.stripes(), shape.most_children(1), shape.most_children(2)),
+            (shape.stripes, shape.most_children(1), shape.most_children(2)),
             (2, 10, 11)
         );
         for (total, children) in [(1, 3), (10, 3), (11, 4), (30, 5), (31, 8), (60, 10)] {

@@ -4,24 +4,26 @@ use kad_core::{MAX_BULK, Prefix, Record};
 
 use super::Numbered;
 
-/// Bytes of records in one bulk. The caller is notified of each bulk when it is stored: every 1.4 seconds over an
+/// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4 seconds over an
 /// uplink of 6 Mbit/s.
 const MAX_BULK_BYTES: usize = 1 << 20;
 
-/// Sorts records by key, and starts a new bulk at each region boundary and where the limits of a query are reached.
+/// Sorts records by key, and starts a new batch at each region boundary and where the limits of a query are reached.
 pub(super) fn bulks(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>> {
     records.sort_by_key(|(_, record)| record.key());
     let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
     let mut bulks: Vec<Vec<Numbered>> = Vec::new();
-    let (mut of, mut bytes) = (None, 0);
+    let (mut current, mut bytes) = (None, 0);
     for (position, record) in records {
         bytes += record.as_bytes().len();
         match bulks.last_mut() {
-            Some(bulk) if of == Some(region(&record)) && bulk.len() < MAX_BULK && bytes <= MAX_BULK_BYTES => {
+            Some(bulk)
+                if current == Some(region(&record)) && bulk.len() < MAX_BULK && bytes <= MAX_BULK_BYTES =>
+            {
                 bulk.push((position, record));
             }
             _ => {
-                (of, bytes) = (Some(region(&record)), record.as_bytes().len());
+                (current, bytes) = (Some(region(&record)), record.as_bytes().len());
                 bulks.push(vec![(position, record)]);
             }
         }
@@ -49,7 +51,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
         #[test]
-        fn every_record_is_in_exactly_one_bulk_and_bulks_are_as_long_as_allowed(
+        fn every_record_is_in_exactly_one_batch_and_batches_are_as_long_as_allowed(
             sizes in prop::collection::vec(prop_oneof![0_usize..50, 30_000_usize..65_000], 0..600),
             bits in 0_u8..7,
         ) {
@@ -68,7 +70,7 @@ mod tests {
             for pair in cut.windows(2) {
                 let next = &pair[1][0].1;
                 let is_full = pair[0].len() == MAX_BULK || bytes(&pair[0]) + next.as_bytes().len() > MAX_BULK_BYTES;
-                prop_assert!(is_full || region(&pair[0][0].1) != region(next), "the bulk could have been longer");
+                prop_assert!(is_full || region(&pair[0][0].1) != region(next), "the batch could have been longer");
             }
         }
     }

@@ -8,11 +8,11 @@ use kad_core::{Announcement, Key, Keypair, Record, RecordError, Rules};
 use kad_net::WireAddress;
 use kad_net::wire::announcement::{announce, without_address};
 
-use super::super::Node;
 use crate::clock::unix_now;
+use crate::node::Node;
 
 /// Signs announcements, or withdrawals of announcements, that differ only in their key.
-pub(in super::super) struct Announcer {
+pub(crate) struct Announcer {
     provider: Keypair,
     rules: Rules,
     lifetime: Duration,
@@ -23,7 +23,7 @@ pub(in super::super) struct Announcer {
 impl Announcer {
     /// Announces with this payload. If `provider` is this node, in server mode, the announcement includes its address,
     /// which a few contacts are asked for once.
-    pub(in super::super) async fn new<A: WireAddress>(
+    pub(crate) async fn new<A: WireAddress>(
         node: &Node<A>,
         provider: &Keypair,
         payload: &[u8],
@@ -45,7 +45,7 @@ impl Announcer {
     }
 
     /// Withdraws. The withdrawal lives as long as the longest-lived announcement that it may replace.
-    pub(in super::super) fn withdrawing<A: WireAddress>(node: &Node<A>, provider: &Keypair) -> Self {
+    pub(crate) fn withdrawing<A: WireAddress>(node: &Node<A>, provider: &Keypair) -> Self {
         Self {
             provider: provider.clone(),
             rules: node.inner.rules,
@@ -55,7 +55,7 @@ impl Announcer {
     }
 
     /// Signs the record for one key.
-    pub(in super::super) fn record(&self, key: Key) -> Result<Record, RecordError> {
+    pub(crate) fn record(&self, key: Key) -> Result<Record, RecordError> {
         let issued = unix_now();
         let announcement = Announcement {
             key,
