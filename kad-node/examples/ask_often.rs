@@ -2,10 +2,10 @@
 //!
 //! `cargo run -p kad-node --example ask_often -- --count 100 --every 20 ID@HOST:PORT`
 //!
-//! Prints one line of JSON: answers, and the middle and the slow end of their times in milliseconds. The tests of nodes
-//! behind NATs run it against a node that relays at the same time.
+//! Prints one line of JSON: the number of answers, and their median and 99th percentile in milliseconds. The NAT tests
+//! run it against a node that relays at the same time.
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::error::Error;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -16,16 +16,16 @@ use kad_core::Key;
 use kad_node::{Node, Peer, RoleChoice};
 use serde_json::json;
 
-/// Asks one node again and again for the contacts that are nearest to points.
+/// Sends repeated FIND_NODE requests to one node.
 #[derive(Debug, Parser)]
 struct Args {
     /// The name of the network.
     #[arg(long, default_value = "public")]
     network: String,
-    /// How often.
+    /// Number of requests.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     count: u32,
-    /// Milliseconds from one question to the next; one that takes longer delays the next.
+    /// Interval between requests in milliseconds; a slow answer delays the next request.
     #[arg(long, default_value_t = 20)]
     every: u64,
     /// The node to ask.
@@ -51,7 +51,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut failed = 0_u32;
     for number in 0..args.count {
         ticks.tick().await;
-        // Points all over the space, so that no answer is of one bucket alone.
+        // Targets from the whole id space, so that answers come from different buckets.
         let target = Key::from_bytes(*blake3::hash(&number.to_be_bytes()).as_bytes());
         let began = Instant::now();
         match node.ask(contact.clone(), target).await {

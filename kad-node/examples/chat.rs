@@ -1,13 +1,12 @@
-//! A chat without a server: what each participant said last is a mutable record, signed with their key.
+//! A chat without a server: the latest message of each participant is a mutable record, signed with their key.
 //!
 //! `cargo run -p kad-node --example chat`
 //!
-//! Each participant knows the public keys of the others; in real life they would have exchanged them before. To say
-//! something is to write the next version of one's own record under the salt "chat". To listen is to read the records
-//! of the others now and then, and to print versions that were not seen before. Messages cannot be forged: the nodes
-//! that hold a record check its signature, and so does every reader.
+//! Each participant knows the public keys of the others; a real application would exchange them first. A
+//! participant sends a message by writing the next version of its record under the salt "chat", and receives messages
+//! by polling the records of the others. Messages cannot be forged: holders and readers verify each signature.
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -17,14 +16,14 @@ use kad_core::PublicKey;
 use kad_net::WireAddress;
 use kad_node::{MutableOptions, Node, Peer};
 
-/// The name under which each participant keeps what they said last.
+/// The salt of each participant's record.
 const SALT: &[u8] = b"chat";
 
-/// How often one looks for news, and for how long before one gives up.
+/// Interval and timeout of polling for new messages.
 const POLL: Duration = Duration::from_millis(100);
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A participant: a name, a node, and what they have read of the others.
+/// A participant: a name, a node, and the state of the conversation.
 struct Participant {
     name: &'static str,
     node: Node,
@@ -60,7 +59,7 @@ impl Participant {
         Ok(())
     }
 
-    /// Prints what the friends have said since last time, and returns how many lines that were.
+    /// Prints new messages, and returns their number.
     async fn listen(&mut self) -> Result<usize, Box<dyn Error>> {
         let mut lines = 0;
         for (key, friend) in &self.friends {

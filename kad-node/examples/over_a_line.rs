@@ -1,11 +1,11 @@
 //! The latency of lookups, first of an idle node and then while the same node stores a file. `tests/root/lines` runs it
-//! over a line with a rate.
+//! over a rate-limited link.
 //!
 //! `cargo run -p kad-node --example over_a_line -- --bootstrap 127.0.0.1:4001 FILE`
 //!
 //! Prints one line of JSON.
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::error::Error;
 use std::future::Future;
@@ -22,10 +22,10 @@ use serde_json::{Value, json};
 /// Lookups of an idle node.
 const IDLE: usize = 200;
 
-/// From one lookup to the next.
+/// The pause between two lookups.
 const EVERY: Duration = Duration::from_millis(20);
 
-/// Measures lookups beside an upload.
+/// Measures lookups during an upload.
 #[derive(Debug, Parser)]
 struct Args {
     /// The file that is stored.
@@ -33,7 +33,7 @@ struct Args {
     /// The name of the network.
     #[arg(long, default_value = "public")]
     network: String,
-    /// Nodes to join through.
+    /// Bootstrap nodes.
     #[arg(long, required = true, value_name = "[ID@]HOST:PORT")]
     bootstrap: Vec<Peer>,
 }
@@ -89,7 +89,7 @@ async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
     }))
 }
 
-/// Looks up points all over the id space, one after the other, until something has ended.
+/// Looks up targets from the whole id space, one after another, until `end` completes.
 async fn look_up_until(node: &Node, end: impl Future<Output = ()>) -> Value {
     let (mut took, mut failed, mut number) = (Vec::new(), 0_u32, 0_u32);
     tokio::pin!(end);

@@ -1,11 +1,11 @@
-//! Many public nodes in one process, each at an address of its own: the network for tests of nodes behind NATs.
+//! Many public nodes in one process, each at its own address: the network for the NAT tests.
 //!
 //! `cargo run -p kad-node --example public_network -- 127.0.0.1:4001 127.0.0.1:4002 127.0.0.1:4003 127.0.0.1:4004`
 //!
-//! Prints one line of JSON once all have joined, with a few nodes to begin with, and goes on until standard input ends
+//! Prints one line of JSON once all have joined, with a few bootstrap nodes, and runs until standard input ends
 //! or Ctrl-C. `tests/e2e/natlab` runs it in a namespace that has hundreds of public addresses.
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::error::Error;
 use std::net::{AddrParseError, SocketAddr};
@@ -21,10 +21,10 @@ use kad_node::{Builder, JoinError, Mdns, Node, Peer, RoleChoice};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 
-/// Nodes that join at a time, as many as `kad-node testnet` lets.
+/// Nodes that join at once, as in `kad-node testnet`.
 const JOIN_AT_ONCE: usize = 8;
 
-/// How often, and how many times, to look whether a node that failed to join has joined since: half a minute.
+/// A node that failed to join is polled at this interval, for half a minute.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(250);
 const MAX_LOOKS: u32 = 120;
 
@@ -40,12 +40,12 @@ struct Args {
     /// Disable relaying and reachability checks.
     #[arg(long)]
     no_relay: bool,
-    /// Where the nodes listen: one node for each. One of both families of IP has two, with a comma between.
+    /// Listening addresses, one node for each. A dual-stack node has two, separated by a comma.
     #[arg(required = true, value_name = "ADDRESS:PORT[,ADDRESS:PORT]")]
     addresses: Vec<Place>,
 }
 
-/// Where one node listens: an address of each family, or one. Port 0 is any free port.
+/// The addresses of one node, at most one per IP family. Port 0 is any free port.
 #[derive(Debug, Clone)]
 pub(crate) struct Place(Vec<SocketAddr>);
 
@@ -64,7 +64,7 @@ impl FromStr for Place {
 async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
     let nodes = start(&args.network, &args.addresses, !args.no_relay).await?;
-    // Not neighbours: the addresses of one site come in a row.
+    // The addresses of one address group are consecutive, so choose nodes far apart.
     let apart = nodes.len().div_ceil(MAX_TOLD);
     let told = nodes.iter().step_by(apart).flat_map(peers);
     let told: Vec<String> = told.map(|peer| peer.to_string()).collect();
@@ -112,7 +112,7 @@ pub(crate) async fn start(
         nodes.extend(joined);
     }
     if nodes.len() > 1 {
-        // Those that came first have seen few others, and the first one maybe none.
+        // Early nodes have few contacts, and the first one may have none.
         let next = nodes.iter().skip(1).chain(&nodes[..1]);
         let again = stream::iter(nodes.iter().zip(next)).map(|(node, next)| async move {
             let next = [peer(next)];
@@ -126,8 +126,8 @@ pub(crate) async fn start(
     Ok(nodes)
 }
 
-/// Waits until a node has joined. The first attempt may fail where many start at a time on a busy machine; the node
-/// goes on by itself.
+/// Waits until a node has joined. The first attempt may fail when many start at once on a busy machine; the node
+/// retries by itself.
 async fn join(node: &Node) -> Result<(), JoinError> {
     let mut joined = node.joined().await;
     for _ in 0..MAX_LOOKS {
@@ -140,14 +140,14 @@ async fn join(node: &Node) -> Result<(), JoinError> {
     joined
 }
 
-/// Ends all nodes in order.
+/// Shuts all nodes down.
 pub(crate) async fn stop(nodes: Vec<Node>) {
     futures::future::join_all(nodes.iter().map(Node::shutdown)).await;
 }
 
 fn builder(network: &str, scope: Scope, place: &Place) -> Builder {
-    // No peer exists yet to confirm that these are reachable. They are neighbours only of each other: all would hear
-    // the announcements of all others, at every address of the machine, and 150 nodes did nothing else.
+    // No peer exists yet to confirm that these are reachable. With mDNS, each node would receive the announcements
+    // of all others at every address of the machine, which overloads 150 nodes.
     let builder = Node::builder()
         .network(network)
         .scope(scope)
@@ -157,7 +157,7 @@ fn builder(network: &str, scope: Scope, place: &Place) -> Builder {
     place.0.iter().fold(builder, |builder, at| builder.listen(*at))
 }
 
-/// A node to begin with, over IPv4 if it has that.
+/// A node as a bootstrap peer, over IPv4 if possible.
 fn peer(node: &Node) -> Peer {
     peers(node).remove(0)
 }

@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p kad-node --example sqlite` tests the backend, and then stores a value on two nodes.
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

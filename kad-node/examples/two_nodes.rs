@@ -2,7 +2,7 @@
 //!
 //! `cargo run -p kad-node --example two_nodes`
 
-#![allow(clippy::print_stdout)] // Printing is what examples are for.
+#![allow(clippy::print_stdout)] // Examples print their results.
 
 use kad_net::WireAddress;
 use kad_node::{Node, PutOptions};

@@ -13,13 +13,12 @@ mod watch;
 mod write;
 
 use std::fmt;
-use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kad_core::{Command, Contact, Event, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
+use kad_core::{Command, Contact, Event, Kademlia, Key, Keypair, NetworkId, NodeId, Rules, Stats, outcome};
 use kad_net::nat::reachability::Role;
 use kad_net::peer_record::PeerRecord;
 use kad_net::quic::QuicAddress;
@@ -202,7 +201,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.inner.stores && !self.is_client()
     }
 
-    /// Replaces the deny-list, and returns the number of stored records that were removed because of it.
+    /// Replaces the deny list, and returns the number of stored records that were removed because of it.
     ///
     /// The new list applies at once. Removing records reads the whole store; it continues if this future is dropped.
     ///
@@ -363,7 +362,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn stats(&self) -> Result<NodeStats, NodeError> {
-        let core = self.look(kad_core::Kademlia::stats).await?;
+        let core = self.look(Kademlia::stats).await?;
         Ok(NodeStats {
             core,
             transport: (self.inner.transport.stats)(),
@@ -418,20 +417,19 @@ impl<A: kad_net::WireAddress> Node<A> {
         (self.inner.engine.downgrade(), self.inner.join.clone())
     }
 
-    fn look<T: Send + 'static>(
+    /// Reads from the state machine, on the driver's task.
+    async fn look<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&kad_core::Kademlia<A>) -> T + Send + 'static,
-    ) -> impl Future<Output = Result<T, NodeError>> + Send {
-        let engine = self.inner.engine.clone();
-        async move {
-            let (answer, seen) = oneshot::channel();
-            let look = move |machine: &kad_core::Kademlia<A>| {
-                // The caller may have dropped the future.
-                let _ = answer.send(look(machine));
-            };
-            engine.order(DriverCommand::Look(Box::new(look))).await?;
-            seen.await.map_err(|_| NodeError::Stopped)
-        }
+        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let (answer, result) = oneshot::channel();
+        // The caller may have dropped the future.
+        let read = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
+        self.inner
+            .engine
+            .order(DriverCommand::Look(Box::new(read)))
+            .await?;
+        result.await.map_err(|_| NodeError::Stopped)
     }
 }
 

@@ -67,7 +67,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
         (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
         (format!("{key}#{other}"), "not that of this file"),
         (format!("{plain}#{other}"), "not encrypted; give its key alone"),
-        (format!("{key}#{}", &secret[1..]), "behind the #"),
+        (format!("{key}#{}", &secret[1..]), "after the #"),
     ] {
         let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
         assert!(

@@ -57,7 +57,7 @@ fn invalid_arguments() {
     refused(&["get", &KEY[1..], "-o", "out"], &["64 hexadecimal digits"]);
     refused(
         &["get", &format!("{KEY}#{}", &KEY[1..]), "-o", "out"],
-        &["behind the #", "64 hexadecimal digits"],
+        &["after the #", "64 hexadecimal digits"],
     );
     refused(&["put", "-", "--code", "10"], &["DATA+PARITY", "10+6"]);
     refused(&["put", "-", "--code", "10+129"], &["1 to 128 parity chunks"]);

@@ -1,6 +1,6 @@
 //! Full routing tables, which hold the whole network, so that lookups take one hop.
 //!
-//! A full table has space for the whole network ([`TableConfig::full`](kad_core::table::TableConfig::full)), and
+//! A full table can hold the whole network ([`TableConfig::full`](kad_core::table::TableConfig::full)), and
 //! repeated slow crawls fill it. All else is as in an ordinary table: a contact enters when it has answered, and leaves
 //! after two failed requests. A lookup starts at the nearest contacts of the table, and ends when these have answered,
 //! unless they know nearer ones.
@@ -24,7 +24,7 @@ use crate::node::PeerContacts;
 /// The default interval between the starts of two crawls: that of bucket refreshes.
 const DEFAULT_CRAWL_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// The default number of parallel requests of a crawl: few, as a crawl has time.
+/// The default number of parallel requests of a crawl: few, as these crawls are not urgent.
 const DEFAULT_PARALLEL: usize = 4;
 
 /// The highest number of parallel requests: more would compete with queries of the application.
@@ -45,7 +45,7 @@ const HEARD_PER_CONTACT: usize = 2;
 #[non_exhaustive]
 pub enum TableMode {
     /// The table of the Kademlia paper, with many near contacts and few distant ones: lookups take about log(nodes)
-    /// hops, and maintenance costs next to nothing.
+    /// hops, and maintenance is cheap.
     #[default]
     Kademlia,
     /// All nodes of the network, up to a limit: lookups take one hop, and maintenance takes repeated crawls.

@@ -134,7 +134,7 @@ pub struct Groups {
     pub private: usize,
     /// IPv4 /16 and IPv6 /32, typical for one organisation.
     pub wide: GroupSizes,
-    /// IPv4 /24 and IPv6 /48, typical for one site.
+    /// IPv4 /24 and IPv6 /48, typical for one location.
     pub narrow: GroupSizes,
 }
 

@@ -108,7 +108,7 @@ pub enum GetFileError {
         needed: usize,
     },
     /// A chunk is missing, and the parity that the index names was not computed from the chunks of its stripe. The
-    /// publisher made this file.
+    /// publisher made this mistake.
     #[error(
         "the file is malformed: the parity of stripe {stripe} (at byte {offset}) does not match its chunks"
     )]
@@ -122,7 +122,7 @@ pub enum GetFileError {
     #[error("this file is encrypted; give its whole key, KEY#SECRET, as 'kad-node put' printed it")]
     Encrypted,
     /// The file is encrypted with another secret.
-    #[error("the secret behind the # is not that of this file; give the name as 'kad-node put' printed it")]
+    #[error("the secret after the # is not that of this file; give the name as 'kad-node put' printed it")]
     WrongSecret,
     /// A secret was given, but the file is not encrypted.
     #[error("this file is not encrypted; give its key alone, without the # and what follows")]
@@ -160,7 +160,7 @@ pub enum GetFileError {
         /// Error of the last attempt.
         source: NodeError,
     },
-    /// The index names something else than a chunk of the expected size.
+    /// The index names something other than a chunk of the expected size.
     #[error(
         "the file is malformed: chunk {index} (at byte {offset}, key {key}) should be {expected} bytes, but is {found}"
     )]
@@ -176,7 +176,7 @@ pub enum GetFileError {
         /// What was found, in words: a number of bytes, or an index.
         found: String,
     },
-    /// The index names plain data in the place of an index node.
+    /// The index names plain data instead of an index node.
     #[error(
         "the file is malformed: {key} (at byte {offset}) should be an index node of level {level}, but is data"
     )]

@@ -1,6 +1,6 @@
-//! Lists a node's own records as files and single records, also from a data directory without a running node.
+//! Lists and removes pins, on a running node or in a data directory.
 //!
-//! The store marks the node's own records, but not which of them form a file. That follows from the records: a file is
+//! The store marks the node's own (pinned) records, but not which of them form a file. That follows from the records: a file is
 //! the tree below an index node that no other index node names. So files are found however they were stored, with
 //! [`Files::pin`] or [`FileOptions::pin`](crate::files::FileOptions::pin).
 //!
@@ -25,16 +25,16 @@ use crate::clock::unix_now;
 use crate::error::NodeError;
 use crate::storage::{blocking, slot};
 
-/// The most holdings in a [`Listing`]; further ones are only counted.
+/// The most pins in a [`Listing`]; further ones are only counted.
 pub const MAX_LISTED: usize = 10_000;
 
-/// The most keys in the sample of a holding, not counting its root. Counting one key's replicas takes about 20 requests.
+/// The most keys in the sample of a pin, not counting its root. Counting one key's replicas takes about 20 requests.
 pub const MAX_SAMPLE: u64 = 32;
 
 /// Records per read of the store.
 const PAGE: usize = 1024;
 
-/// A file among the node's own records, or a single record that belongs to no file.
+/// A pinned file, or a pinned record that belongs to no file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holding {
@@ -49,7 +49,7 @@ pub struct Holding {
     /// Bytes of its value, or of the file's data chunks.
     pub bytes: u64,
     /// When a signed record expires, unless it is signed again before. `None` for files and values, which stay until
-    /// they are [removed](Holdings::unpin).
+    /// they are [unpinned](Files::unpin).
     pub until: Option<UnixTime>,
     /// A sample of the keys of its records, at even intervals: the root and up to [`MAX_SAMPLE`] others.
     pub sample: Vec<Key>,
@@ -88,21 +88,21 @@ pub enum HoldingKind {
     },
 }
 
-/// All holdings of a node.
+/// All pins of a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listing {
     /// Files, then values, mutable records and provider records, each sorted by key; at most [`MAX_LISTED`].
     pub holdings: Vec<Holding>,
-    /// Number of further holdings.
+    /// Number of further pins.
     pub more: u64,
-    /// Number of own records that are damaged on this disk.
+    /// Number of pinned records that are damaged on this disk.
     pub damaged: u64,
 }
 
 impl<A: WireAddress> Files<'_, A> {
     /// The pinned files, and the pinned records that belong to no file. `roots` are keys of files to list even if
-    /// they are missing here. Reads and verifies all of the node's own records, on a blocking thread.
+    /// they are missing here. Reads and verifies all pinned records, on a blocking thread.
     ///
     /// # Errors
     /// [`NodeError::Store`] if the store cannot be read.

@@ -41,7 +41,7 @@ pub enum ReferenceError {
     #[error("the key of a file has 64 hexadecimal digits, as 'kad-node put' prints it")]
     Key,
     /// The secret is malformed.
-    #[error("the secret behind the # has 64 hexadecimal digits, as 'kad-node put' prints it")]
+    #[error("the secret after the # has 64 hexadecimal digits, as 'kad-node put' prints it")]
     Secret,
 }
 

@@ -1,7 +1,7 @@
 //! Connections of applications to a peer, given only its id.
 //!
 //! A peer behind a NAT lists its relays in its peer record (`connectivity/peer_record.rs`). This module looks that
-//! record up and caches it; `kad-net/src/peer/connect.rs` then dials, connects through a relay and punches holes.
+//! record up and caches it; `kad-net/src/peer/connect.rs` then dials, uses a relay and does hole punching.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -104,7 +104,7 @@ pub(crate) struct Applications {
     transport: Arc<QuicTransport>,
     neighbour_addresses: NeighbourAddresses,
     peer_records: Mutex<PeerRecords>,
-    /// Peers whose records are read again when the path is lost; limited by the connections of the transport.
+    /// Peers whose records are refreshed when the path is lost; limited by the connections of the transport.
     followed: Mutex<BTreeSet<NodeId>>,
 }
 

@@ -157,7 +157,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key or the owner is on
-    /// this node's deny-list.
+    /// this node's deny list.
     pub async fn get_mutable(&self, owner: &PublicKey, salt: &[u8]) -> Result<Option<Mutable>, NodeError> {
         if self
             .inner
@@ -165,7 +165,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .denied()
             .has_publisher(NodeId::from_public_key(owner))
         {
-            return Err(Refusal::new("the publisher is on the deny-list of this node").into());
+            return Err(Refusal::new("the publisher is on the deny list of this node").into());
         }
         Ok(self
             .newest(mutable_key(owner, salt), self.inner.quorum)
@@ -178,7 +178,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let (found, effort) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
         let (holders, found) = (found.holders.len(), found.records.into_iter().next());
         let record = self.remember(key, found.clone());
-        // The remembered version may be on the deny-list by now.
+        // The remembered version may be on the deny list by now.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
         if let Some(newest) = record.as_ref().filter(|newest| newest.expiry() > unix_now())
             && found.is_none_or(|found| is_older(&found, newest))

@@ -22,7 +22,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Stores a value of at most 64 KiB at the nodes nearest to its hash.
     ///
     /// # Errors
-    /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny-list
+    /// [`NodeError::Record`] if the value is too large or the lifetime too long, [`NodeError::Denied`] if the deny list
     /// or the validator of this node refuses it, [`NodeError::QuorumNotMet`], [`NodeError::Query`].
     pub async fn put(&self, value: impl AsRef<[u8]>, options: PutOptions) -> Result<Stored<A>, NodeError> {
         let now = unix_now();
@@ -34,7 +34,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     ///
     /// # Errors
     /// [`NodeError::Query`] if no node is known or none answered, [`NodeError::Denied`] if the key is on this node's
-    /// deny-list.
+    /// deny list.
     pub async fn get(&self, key: Key) -> Result<Option<Value>, NodeError> {
         let (found, effort) = self.find(key, Kind::Immutable, Read::First).await?;
         Ok(Value::of(&found.records, effort))
@@ -105,7 +105,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         read: Read,
     ) -> Result<(outcome::Found<A>, QueryStats), NodeError> {
         if self.inner.policy.denies_key(key) {
-            return Err(Refusal::new("the key is on the deny-list of this node").into());
+            return Err(Refusal::new("the key is on the deny list of this node").into());
         }
         self.inner
             .engine

@@ -1,4 +1,4 @@
-//! The records that this node refuses: those on its deny-list, and those that the application's validator rejects.
+//! The records that this node refuses: those on its deny list, and those that the application's validator rejects.
 //!
 //! Both are applied to incoming records in the task that has verified them: to the records of STORE requests, of
 //! responses to FIND_VALUE and FETCH, and to puts of the application. Refused records never reach the core. Peers only
@@ -113,7 +113,7 @@ impl fmt::Debug for Registered {
     }
 }
 
-/// The deny-list and the validator, shared by the node's tasks and the store's thread.
+/// The deny list and the validator, shared by the node's tasks and the store's thread.
 pub(crate) struct Policy {
     rules: Rules,
     validator: Registered,
@@ -134,22 +134,22 @@ impl Policy {
         }
     }
 
-    /// The current deny-list. It is replaced as a whole, so a poisoned lock is harmless.
+    /// The current deny list. It is replaced as a whole, so a poisoned lock is harmless.
     pub(crate) fn denied(&self) -> Arc<DenyList> {
         self.denied.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Replaces the deny-list. Records that were refused before may be fetched again.
+    /// Replaces the deny list. Records that were refused before may be fetched again.
     pub(crate) fn deny(&self, list: DenyList) {
         *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
         *self.unwanted() = Unwanted::default();
     }
 
-    /// Checks a record against the deny-list and the validator.
+    /// Checks a record against the deny list and the validator.
     pub(crate) fn admit(&self, record: &Record) -> Result<(), Refusal> {
         if self.denied().has_record(record) {
             return Err(Refusal::new(
-                "the key or the publisher is on the deny-list of this node",
+                "the key or the publisher is on the deny list of this node",
             ));
         }
         let Some(validator) = &self.validator.0 else {
@@ -270,7 +270,7 @@ impl Policy {
         self.validator.0.is_some()
     }
 
-    /// Whether the deny-list has a key.
+    /// Whether the deny list has a key.
     pub(crate) fn denies_key(&self, key: Key) -> bool {
         self.denied().has_key(key)
     }

@@ -49,7 +49,7 @@ async fn a_crawl_finds_the_living_and_counts_the_dead() {
     assert!(before.is_complete());
     assert_eq!((before.groups.private, before.latency.nodes()), (39, 39));
 
-    // Those that are cut off stay in the tables of the others until these notice.
+    // Disconnected nodes stay in the routing tables of the others until requests to them fail.
     for n in 31..=40 {
         assert!(network.disconnect(address(n)));
     }
@@ -108,7 +108,7 @@ async fn a_crawl_that_is_dropped_or_stopped_leaves_no_question_behind() {
             .await
             .is_err()
     );
-    // The cancellations are orders like this one, and before it. What may run are a refresh and the last of its join.
+    // The driver handles the cancellations before this command. A refresh and the end of the join may still run.
     let stats = crawler.stats().await.unwrap();
     assert!(stats.core.queries <= 2, "{stats:?}");
     assert_eq!(crawler.crawl(CrawlOptions::default()).await.unwrap().size, 20);

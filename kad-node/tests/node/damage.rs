@@ -19,16 +19,16 @@ use kad_store::{Backend, MemoryBackend, RedbBackend, RedbConfig, StoreError, Tab
 
 use self::observed::{Call, Observed};
 
-/// As many nodes, so that all of them hold everything.
+/// Also the number of nodes, so that each holds every record.
 const K: u16 = 4;
 
 /// Requests of peers that wait for the store of a node at once.
 const MAX_PENDING: usize = 16;
 
-/// Long enough for a machine that is busy with other things.
+/// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How often nodes compare what they hold: while a test waits for it, and never during a test.
+/// Repair intervals: one for tests that wait for a repair, and one that never elapses during a test.
 const OFTEN: Duration = Duration::from_secs(1);
 const SELDOM: Duration = Duration::from_secs(3600);
 
@@ -65,7 +65,7 @@ async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration)
     node
 }
 
-/// Three nodes whose stores are in order.
+/// Three nodes with working stores.
 async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
     let mut nodes = Vec::new();
     for n in 1..=3 {
@@ -82,7 +82,7 @@ async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) 
     key
 }
 
-/// Asks until a node says that it holds something.
+/// Polls until a node reports a replica of the key.
 async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
     let waiting = async { while !holds(asker, node, key).await {} };
     tokio::time::timeout(PATIENCE, waiting)
@@ -90,7 +90,7 @@ async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key)
         .expect("it never holds it");
 }
 
-/// Asks until a node has discarded the given number of damaged records.
+/// Polls until a node has discarded the given number of damaged records.
 async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
     let waiting = async { while node.stats().await.unwrap().storage.discarded < records {} };
     tokio::time::timeout(PATIENCE, waiting)
@@ -98,7 +98,7 @@ async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
         .expect("it never discards it");
 }
 
-/// Whether a node says that it holds something, as another one sees it.
+/// Whether a node reports a replica of the key to another.
 async fn holds(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) -> bool {
     let holders = asker.census(key, Kind::Immutable).await.unwrap();
     holders
@@ -184,7 +184,7 @@ async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
         put(&nodes, &last, b"does not").await,
     );
     *panicking.lock().unwrap() = Some(key);
-    // Each of them would take one of the places of requests that wait for the store, if it was never answered.
+    // If they were never answered, they would use up the limit of requests that wait for the store.
     for _ in 0..2 * MAX_PENDING {
         assert!(!holds(&nodes[0], &last, key).await, "it cannot be read");
     }

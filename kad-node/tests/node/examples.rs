@@ -1,4 +1,4 @@
-//! The examples do what they say.
+//! Runs the examples.
 
 #![allow(clippy::print_stdout)] // They print.
 
@@ -6,7 +6,7 @@
 mod chat;
 #[path = "../../examples/discovery.rs"]
 mod discovery;
-#[allow(dead_code)] // Its command line is for people and for the tests as root.
+#[allow(dead_code)] // Its command line is not tested here.
 #[path = "../../examples/public_network.rs"]
 mod public_network;
 #[path = "../../examples/sqlite.rs"]

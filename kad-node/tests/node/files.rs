@@ -196,7 +196,7 @@ async fn an_encrypted_erasure_coded_file_is_read_and_repaired_by_any_node_with_i
     assert_eq!((stored.bytes, stored.chunks, stored.parity), (2_000_000, 33, 15));
     assert_eq!((stored.indexes, stored.copies_min), (1, 4));
 
-    // The node that comes later holds nothing until a repair runs.
+    // The node that joins later holds nothing until a repair runs.
     let door = nodes[0].local().address.sockets()[0];
     let late = Node::builder()
         .listen("127.0.0.1:0".parse().unwrap())

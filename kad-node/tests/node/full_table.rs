@@ -11,7 +11,7 @@ use kad_node::{Builder, FullTable, Node, SpawnError, TableMode};
 /// Contacts of an ordinary bucket, few enough that an ordinary node does not know all nodes.
 const K: u16 = 4;
 
-/// Long enough for a machine that is busy with other things.
+/// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn address(n: u64) -> SocketAddr {
@@ -48,12 +48,12 @@ async fn known(node: &Node<SocketAddr>) -> BTreeSet<NodeId> {
     contacts.into_iter().map(|(_, contact)| contact.id).collect()
 }
 
-/// Waits until a node knows exactly these.
+/// Waits until a node has exactly these contacts.
 async fn until_it_knows(node: &Node<SocketAddr>, wanted: &BTreeSet<NodeId>) {
     let mut events = node.events();
     let waiting = async {
         while known(node).await != *wanted {
-            // Each change is reported; one that was missed is in the table all the same.
+            // The table is read after each event, so missed events do no harm.
             let _ = events.recv().await;
         }
     };
@@ -94,7 +94,7 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
         nearest.sort_by_key(|id| id.distance(target));
         let found: Vec<NodeId> = closest.contacts.iter().map(|contact| contact.id).collect();
         assert_eq!(found, nearest[..k], "{closest:?}");
-        // On a machine that is busy a late answer is hedged.
+        // On a busy machine a late answer is hedged.
         assert!(closest.effort.requests <= 2 * u32::from(K), "{closest:?}");
     }
 

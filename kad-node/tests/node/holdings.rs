@@ -52,7 +52,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     let later = now() + Duration::from_secs(11);
     let mut on_disk = holdings.list(later).unwrap();
     assert_eq!((on_disk.more, on_disk.damaged), (0, 0));
-    // What had ended by then, and what only the caller knew of.
+    // Leave out the expired value, and the root that only the caller named.
     let is_left = |key: &Key| *key != brief && *key != wanted;
     let left: Vec<_> = listing
         .holdings
@@ -127,7 +127,7 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
     assert_eq!(
         left,
         [brief, deleted, value],
-        "what is kept has no end; the deletion, and the announcement of the value"
+        "pinned values do not expire; the deletion, and the announcement of the value"
     );
 }
 

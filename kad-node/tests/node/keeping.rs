@@ -83,11 +83,10 @@ async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
         failed += u32::from(matches!(one.outcome, Err(NodeError::NoRoom)));
     });
     told.await.unwrap();
-    assert_eq!(failed, 5, "withdrawals are kept, too");
+    assert_eq!(failed, 5, "withdrawals are pinned too");
 }
 
-/// A backend with values of its node's own that end at these times, as a node has left it that wrote them an hour
-/// before.
+/// A backend with pinned values that expire at these times, each written an hour before.
 fn left_behind(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new(DEFAULT_NETWORK, &parameters), &parameters);
@@ -119,7 +118,7 @@ async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clo
     let keypair = Keypair::from_secret(&[2; 32]);
     let transport = network.join(keypair.node_id(), SocketAddr::from(([8, 8, 2, 1], 4000)));
     let mut config = Config::default();
-    // What has expired is removed, and what is due is looked for, every second.
+    // Expire and republish every second.
     config.repair = Duration::from_secs(1);
     let keeper = Node::builder()
         .config(config)
@@ -131,7 +130,7 @@ async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clo
     let published = async { while other.stats().await.unwrap().storage.records < 3 {} };
     tokio::time::timeout(Duration::from_secs(60), published)
         .await
-        .expect("others get what the node kept");
+        .expect("pinned records are republished");
     let pinned = keeper.files().pinned(Vec::new()).await.unwrap();
     assert_eq!((pinned.holdings.len(), pinned.damaged), (3, 0));
     keeper.shutdown().await.unwrap();

@@ -1,4 +1,4 @@
-//! Mutable records as an application meets them: lives, deletions, liars, and watches.
+//! Mutable records: lifetimes, deletions, malicious holders and watches.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ fn expecting(version: u64) -> MutableOptions {
     options
 }
 
-/// All that are asked are waited for.
+/// Waits for the answers of all holders.
 fn settled() -> MutableOptions {
     let mut options = MutableOptions::default();
     options.put = PutOptions::default().settle(true);

@@ -44,7 +44,7 @@ async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_
     let network = Network::new(1, Conditions::default());
     let nodes = nodes(&network).await;
     let options = PutOptions::default().settle(true);
-    // Long payloads leave no room for an address; those that look like one are not mistaken for one.
+    // Long payloads leave no space for an address; those that look like one are not mistaken for one.
     let announced: [(u8, &[u8], bool); 5] = [
         (2, b"of node 2", true),
         (3, &[7; 1024], false),
@@ -91,7 +91,7 @@ async fn many_announcements_say_the_same_as_one_and_are_taken_back_alike() {
             assert!(one.outcome.is_ok(), "{one:?}");
         });
         assert_eq!(told.await.unwrap().keys, 8);
-        // What one call signs for a further key is no different.
+        // All keys of one call get the same announcement.
         through.provide(&provider, KEY, payload, options).await.unwrap();
         for key in keys.iter().copied().chain([KEY]) {
             let found = nodes[0].providers(key, 10).await.unwrap();

@@ -1,4 +1,4 @@
-//! What a node's store takes from others, and what it tells of it.
+//! The limits of a node's store for records of others, and their counters.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use kad_net::memory::{Conditions, Network};
 use kad_node::{Node, PutOptions};
 use kad_store::{Limits, MemoryBackend, Scan, Store, StoredRecord};
 
-/// Long enough for a machine that is busy with other things.
+/// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn keypair(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-/// Addresses of sites of their own, as on the internet.
+/// Public addresses, each in its own address group.
 fn address(n: u8) -> SocketAddr {
     SocketAddr::from(([8, 8, n, 1], 4000))
 }
 
-/// The nth node, and what its store holds.
+/// The nth node, and the backend of its store.
 async fn node(
     network: &Network,
     n: u8,
@@ -86,7 +86,7 @@ async fn a_full_store_keeps_what_is_nearest_and_tells_what_it_gave_up_and_refuse
     assert_eq!(storage.evicted + storage.full_store, 15, "{storage:?}");
     assert!(storage.evicted > 0 && storage.full_store > 0, "{storage:?}");
 
-    // What a node keeps of its own has room all the same, and no sender.
+    // A pinned record is stored nevertheless, and has no sender.
     let pinned = second
         .put("its own", PutOptions::default().pin(true))
         .await
@@ -137,7 +137,7 @@ async fn what_a_node_fetches_does_not_count_for_the_neighbour_that_gave_it() {
         first.put(format!("value {n}"), options).await.unwrap();
     }
     let (third, backend) = node(&network, 3, Limits::default(), Duration::from_secs(1)).await;
-    // Each look is a question to the driver, so this goes as fast as it answers.
+    // Each check waits for the driver, so this is no busy loop.
     let waiting = async { while third.stats().await.unwrap().storage.records < 5 {} };
     tokio::time::timeout(PATIENCE, waiting)
         .await

@@ -1,4 +1,4 @@
-//! What a node refuses, as the applications on both sides see it.
+//! Refused records, as seen by the applications of the sender and the receiver.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use kad_node::{
     Builder, DenyList, MutableOptions, Node, NodeError, PutOptions, Refusal, RoleChoice, Validator,
 };
 
-/// Long enough for a machine that is busy with other things.
+/// Long enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Rejects "bad", and never replaces "final".
@@ -44,14 +44,14 @@ async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
     node
 }
 
-/// Nodes that compare what they hold ten times a second.
+/// Nodes that compare their records ten times a second.
 fn quickly() -> Builder {
     let mut config = kad_core::Config::for_network(&Parameters::default());
     config.repair = Duration::from_millis(100);
     Node::builder().config(config)
 }
 
-/// Waits until something holds, and looks as often as the node answers.
+/// Polls until a condition is true.
 async fn until<F: Future<Output = bool>>(mut holds: impl FnMut() -> F) {
     let waiting = async { while !holds().await {} };
     tokio::time::timeout(PATIENCE, waiting).await.unwrap();
@@ -126,7 +126,7 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     rounds(2).await;
     let stats = strict.stats().await.unwrap();
     assert_eq!((stats.storage.records, stats.core.records_pulled), (1, 1));
-    // From now on a round costs the question for what differs, and no FETCH.
+    // From now on a round compares the records, but sends no FETCH.
     let sent = stats.core.requests_sent;
     rounds(10).await;
     let stats = (strict.stats().await.unwrap().core, stats.core);
@@ -140,7 +140,7 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
     let denied = strict.get_mutable(&lax.keypair().public(), b"").await;
     assert!(matches!(denied, Err(NodeError::Denied(_))), "{denied:?}");
-    // Another list lets it in.
+    // A new deny list allows it.
     assert_eq!(strict.deny(DenyList::default()).await.unwrap(), 0);
     until(async || strict.stats().await.unwrap().storage.records == 2).await;
     strict.shutdown().await.unwrap();
@@ -169,7 +169,7 @@ async fn repair_fetches_once_what_the_application_does_not_choose() {
         after.core.repairs - before.core.repairs,
         after.core.requests_sent - before.core.requests_sent,
     );
-    // The question for what differs, and no FETCH.
+    // A comparison, but no FETCH.
     assert!(
         requests <= 3 * rounds / 2 + 2,
         "{requests} requests in {rounds} rounds"
@@ -222,7 +222,7 @@ async fn a_writer_that_exceeds_the_rate_limit_of_its_holders_is_notified() {
     for holder in &holders {
         assert_eq!(holder.stats().await.unwrap().core.refused.too_often, 1);
     }
-    // Of what a node writes itself only others complain.
+    // The rate limit does not apply to the writer's own store.
     let own = &holders[0];
     for seq in 1..=16 {
         own.put_mutable(own.keypair(), b"", "x", version(seq))

@@ -96,8 +96,8 @@ impl Holdings {
         })
     }
 
-    /// Lists the node's own records as files and single records. This reads and verifies all of them, and takes about
-    /// 100 bytes of memory for each.
+    /// As [`Files::pinned`](crate::files::Files::pinned), with the list of pinned files of this directory. Takes about
+    /// 100 bytes of memory for each pinned record.
     ///
     /// # Errors
     /// [`HoldingsError::Store`].
@@ -105,9 +105,7 @@ impl Holdings {
         Ok(OwnRecords::read(&self.store.reader(), &self.rules, now)?.list(&self.pinned.keys())?)
     }
 
-    /// Unpins a file, a value or a mutable record and removes it from the store. If this node is among the nearest to
-    /// one of its records, it will receive that record again as a regular holder. `None` if nothing with this key is
-    /// pinned.
+    /// As [`Files::unpin`](crate::files::Files::unpin); also removes the key from the list of pinned files.
     ///
     /// # Errors
     /// [`HoldingsError`]; some records may have been removed. Repeat the call to remove the others.

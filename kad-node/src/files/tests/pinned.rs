@@ -187,7 +187,7 @@ async fn pinning_stops_once_the_own_records_have_reached_their_limit() {
         let gets = map.calls.lock().unwrap().gets;
         assert!(
             gets < 60 + 40 * (tries - 1),
-            "{gets} of 200 were fetched in {tries} tries"
+            "{gets} of 200 were fetched in {tries} attempts"
         );
     }
     *map.capacity.lock().unwrap() = None;

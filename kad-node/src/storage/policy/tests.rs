@@ -91,7 +91,7 @@ fn refused_records_are_removed_from_responses() {
         }
     );
 
-    // They are not fetched again until the deny-list is replaced.
+    // They are not fetched again until the deny list is replaced.
     let missing = || StoreReply::Missing(all.map(|record| record.as_raw().mark()).to_vec());
     let wanted = |reply| match reply {
         StoreReply::Missing(marks) => marks,
