@@ -250,7 +250,7 @@ impl Node<QuicAddress> {
                     Err(quic::ConnectError::Unreachable { reason }) => {
                         tracing::debug!(%peer, reason, "the peer answers, but a connection to this address fails");
                     }
-                    reached => return Ok(reached?),
+                    reached => return Ok(self.follow(applications, reached?)),
                 }
                 looking_up.await?
             }
@@ -434,6 +434,21 @@ mod tests {
 
     fn id(n: u8) -> NodeId {
         kad_core::Keypair::from_secret(&[n; 32]).node_id()
+    }
+
+    #[tokio::test]
+    async fn a_peer_that_answers_before_its_lookup_ends_is_followed_too() {
+        let builder = || Node::builder().listen(SocketAddr::from(([127, 0, 0, 1], 0)));
+        let (contact, peer) = (builder().spawn().await.unwrap(), builder().spawn().await.unwrap());
+        let node = builder().bootstrap(contact.local().address.sockets()[0]);
+        let node = node.spawn().await.unwrap();
+        node.joined().await.unwrap();
+        // The lookup waits for the only contact.
+        assert!(contact.silence());
+        let protocol = Protocol::new("test/1").unwrap();
+        let _listener = peer.listen(protocol.clone()).unwrap();
+        let _connection = node.connect(peer.local().clone(), protocol).await.unwrap();
+        assert!(node.applications().unwrap().followed().contains(&peer.id()));
     }
 
     #[test]
