@@ -61,8 +61,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     took.sort_unstable();
     let at = |percent: usize| {
-        let place = (took.len() * percent).div_ceil(100).saturating_sub(1);
-        took.get(place).map(|took| took.as_secs_f64() * 1000.0)
+        let rank = (took.len() * percent).div_ceil(100).saturating_sub(1);
+        took.get(rank).map(|took| took.as_secs_f64() * 1000.0)
     };
     let (p50, p99) = (at(50), at(99));
     println!(

@@ -20,8 +20,8 @@ use kad_node::{MutableOptions, Node, Peer};
 const SALT: &[u8] = b"chat";
 
 /// Interval and timeout of polling for new messages.
-const POLL: Duration = Duration::from_millis(100);
-const PATIENCE: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A participant: a name, a node, and the state of the conversation.
 struct Participant {
@@ -77,14 +77,14 @@ impl Participant {
     }
 
     /// Polls until another participant has said something.
-    async fn wait_for_news(&mut self) -> Result<(), Box<dyn Error>> {
+    async fn wait_for_message(&mut self) -> Result<(), Box<dyn Error>> {
         let polling = async {
             while self.listen().await? == 0 {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         };
-        tokio::time::timeout(PATIENCE, polling).await?
+        tokio::time::timeout(TIMEOUT, polling).await?
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
         all[speaker].say(line).await?;
         for (listener, participant) in all.iter_mut().enumerate() {
             if listener != speaker {
-                participant.wait_for_news().await?;
+                participant.wait_for_message().await?;
             }
         }
     }

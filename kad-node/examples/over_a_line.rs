@@ -20,10 +20,10 @@ use kad_node::{Mdns, Node, Peer, PutOptions, RoleChoice};
 use serde_json::{Value, json};
 
 /// Lookups of an idle node.
-const IDLE: usize = 200;
+const IDLE_LOOKUPS: usize = 200;
 
 /// The pause between two lookups.
-const EVERY: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Measures lookups during an upload.
 #[derive(Debug, Parser)]
@@ -62,7 +62,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 /// The latency of lookups of an idle node, and of one that stores a file.
 async fn lookups(node: &Node, file: &[u8]) -> Result<Value, Box<dyn Error>> {
-    let idle = look_up_until(node, tokio::time::sleep(EVERY * IDLE as u32)).await;
+    let idle = look_up_until(node, tokio::time::sleep(PAUSE * IDLE_LOOKUPS as u32)).await;
     let before = node.stats().await?.core;
     let began = Instant::now();
     let mut stored = None;
@@ -105,14 +105,14 @@ async fn look_up_until(node: &Node, end: impl Future<Output = ()>) -> Value {
             () = &mut end => break,
         }
         tokio::select! {
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(PAUSE) => {}
             () = &mut end => break,
         }
     }
     took.sort_unstable();
     let at = |percent: usize| {
-        let place = (took.len() * percent).div_ceil(100).saturating_sub(1);
-        took.get(place).map(|took| took.as_secs_f64() * 1000.0)
+        let rank = (took.len() * percent).div_ceil(100).saturating_sub(1);
+        took.get(rank).map(|took| took.as_secs_f64() * 1000.0)
     };
     json!({ "lookups": took.len(), "failed": failed, "p50_ms": at(50), "p99_ms": at(99) })
 }

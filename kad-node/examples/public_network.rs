@@ -22,14 +22,14 @@ use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 
 /// Nodes that join at once, as in `kad-node testnet`.
-const JOIN_AT_ONCE: usize = 8;
+const PARALLEL_JOINS: usize = 8;
 
 /// A node that failed to join is polled at this interval, for half a minute.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(250);
-const MAX_LOOKS: u32 = 120;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_POLLS: u32 = 120;
 
 /// The number of nodes listed for bootstrapping; the lists of real networks are no longer.
-const MAX_TOLD: usize = 4;
+const MAX_BOOTSTRAP_NODES: usize = 4;
 
 /// Many public nodes in one process.
 #[derive(Debug, Parser)]
@@ -42,14 +42,14 @@ struct Args {
     no_relay: bool,
     /// Listening addresses, one node for each. A dual-stack node has two, separated by a comma.
     #[arg(required = true, value_name = "ADDRESS:PORT[,ADDRESS:PORT]")]
-    addresses: Vec<Place>,
+    addresses: Vec<ListenAddresses>,
 }
 
 /// The addresses of one node, at most one per IP family. Port 0 is any free port.
 #[derive(Debug, Clone)]
-pub(crate) struct Place(Vec<SocketAddr>);
+pub(crate) struct ListenAddresses(Vec<SocketAddr>);
 
-impl FromStr for Place {
+impl FromStr for ListenAddresses {
     type Err = AddrParseError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -65,10 +65,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let args = Args::parse();
     let nodes = start(&args.network, &args.addresses, !args.no_relay).await?;
     // The addresses of one address group are consecutive, so choose nodes far apart.
-    let apart = nodes.len().div_ceil(MAX_TOLD);
-    let told = nodes.iter().step_by(apart).flat_map(peers);
-    let told: Vec<String> = told.map(|peer| peer.to_string()).collect();
-    println!("{}", json!({ "nodes": nodes.len(), "bootstrap": told }));
+    let step = nodes.len().div_ceil(MAX_BOOTSTRAP_NODES);
+    let bootstrap = nodes.iter().step_by(step).flat_map(peers);
+    let bootstrap: Vec<String> = bootstrap.map(|peer| peer.to_string()).collect();
+    println!("{}", json!({ "nodes": nodes.len(), "bootstrap": bootstrap }));
     let mut stdin = tokio::io::stdin();
     let mut ignored = [0; 256];
     let ended = async { while stdin.read(&mut ignored).await.is_ok_and(|bytes| bytes > 0) {} };
@@ -83,7 +83,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 /// Starts a node at each address; all have joined when this returns.
 pub(crate) async fn start(
     network: &str,
-    addresses: &[Place],
+    addresses: &[ListenAddresses],
     relay: bool,
 ) -> Result<Vec<Node>, Box<dyn Error>> {
     let (first, rest) = addresses
@@ -91,15 +91,15 @@ pub(crate) async fn start(
         .ok_or("there is no address to listen at")?;
     let public = addresses
         .iter()
-        .flat_map(|place| &place.0)
+        .flat_map(|listen| &listen.0)
         .all(|socket| AddressGroups::of_ip(socket.ip()).is_some());
     let scope = if public { Scope::Global } else { Scope::Any };
     let builder = |address| builder(network, scope, address).reach(relay);
     let mut nodes = vec![builder(first).spawn().await?];
-    for some in rest.chunks(JOIN_AT_ONCE) {
-        let joining = some.iter().enumerate().map(|(place, address)| {
+    for some in rest.chunks(PARALLEL_JOINS) {
+        let joining = some.iter().enumerate().map(|(offset, address)| {
             // Each node joins through different ones, to spread the load.
-            let half = (nodes.len() + place) / 2;
+            let half = (nodes.len() + offset) / 2;
             let known = [half, half / 2].map(|index| peer(&nodes[index.min(nodes.len() - 1)]));
             let builder = known.into_iter().fold(builder(address), Builder::bootstrap);
             async move {
@@ -119,7 +119,7 @@ pub(crate) async fn start(
             node.bootstrap(&next).await
         });
         again
-            .buffer_unordered(JOIN_AT_ONCE)
+            .buffer_unordered(PARALLEL_JOINS)
             .try_collect::<Vec<_>>()
             .await?;
     }
@@ -130,11 +130,11 @@ pub(crate) async fn start(
 /// retries by itself.
 async fn join(node: &Node) -> Result<(), JoinError> {
     let mut joined = node.joined().await;
-    for _ in 0..MAX_LOOKS {
+    for _ in 0..MAX_POLLS {
         if !matches!(joined, Err(JoinError::Unreachable(_))) {
             break;
         }
-        tokio::time::sleep(BETWEEN_LOOKS).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         joined = node.joined().await;
     }
     joined
@@ -145,7 +145,7 @@ pub(crate) async fn stop(nodes: Vec<Node>) {
     futures::future::join_all(nodes.iter().map(Node::shutdown)).await;
 }
 
-fn builder(network: &str, scope: Scope, place: &Place) -> Builder {
+fn builder(network: &str, scope: Scope, listen: &ListenAddresses) -> Builder {
     // No peer exists yet to confirm that these are reachable. With mDNS, each node would receive the announcements
     // of all others at every address of the machine, which overloads 150 nodes.
     let builder = Node::builder()
@@ -154,7 +154,7 @@ fn builder(network: &str, scope: Scope, place: &Place) -> Builder {
         .role(RoleChoice::Server)
         .mdns(Mdns::Off)
         .port_mapping(false);
-    place.0.iter().fold(builder, |builder, at| builder.listen(*at))
+    listen.0.iter().fold(builder, |builder, at| builder.listen(*at))
 }
 
 /// A node as a bootstrap peer, over IPv4 if possible.

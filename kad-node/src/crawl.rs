@@ -121,7 +121,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let stopped = tokio::select! {
             biased;
             () = stop => true,
-            ended = follow(&mut crawler, options.parallel, ask, progress) => {
+            ended = run_crawler(&mut crawler, options.parallel, ask, progress) => {
                 ended?;
                 false
             }
@@ -132,31 +132,31 @@ impl<A: kad_net::WireAddress> Node<A> {
 
 /// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler` has the
 /// partial result.
-pub(crate) async fn follow<A, Asking>(
+pub(crate) async fn run_crawler<A, F>(
     crawler: &mut Crawler<A>,
     parallel: usize,
-    mut ask: impl FnMut(Contact<A>, Key) -> Asking,
+    mut ask: impl FnMut(Contact<A>, Key) -> F,
     mut progress: impl FnMut(CrawlProgress),
 ) -> Result<(), NodeError>
 where
     A: Clone + PartialEq,
-    Asking: Future<Output = Result<PeerContacts<A>, NodeError>>,
+    F: Future<Output = Result<PeerContacts<A>, NodeError>>,
 {
     let parallel = parallel.clamp(1, MAX_PARALLEL);
-    let mut asking = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        while asking.len() < parallel
-            && let Some(question) = crawler.next()
+        while in_flight.len() < parallel
+            && let Some(dump) = crawler.next()
         {
-            let request = ask(question.contact.clone(), question.target());
-            asking.push(async move { (question, request.await) });
+            let request = ask(dump.contact.clone(), dump.target());
+            in_flight.push(async move { (dump, request.await) });
         }
-        let Some((question, ended)) = asking.next().await else {
+        let Some((dump, ended)) = in_flight.next().await else {
             return Ok(());
         };
         match ended {
-            Ok(answer) => crawler.on_contacts(question, answer.contacts, answer.took),
-            Err(NodeError::Query(why)) => crawler.on_failed(question, why),
+            Ok(answer) => crawler.on_contacts(dump, answer.contacts, answer.took),
+            Err(NodeError::Query(why)) => crawler.on_failed(dump, why),
             Err(stopped) => return Err(stopped),
         }
         progress(crawler.progress());

@@ -100,7 +100,7 @@ pub const ATTEMPTS: u32 = 3;
 
 /// The delay before the second attempt; it doubles for each further one. A lookup that failed because of dead contacts
 /// has replaced them after about this time.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The files of a node, as returned by [`Node::files`].
 pub struct Files<'a, A = QuicAddress> {
@@ -128,7 +128,7 @@ impl<A: WireAddress> Files<'_, A> {
         Plan {
             limits: tree::SizeLimits::of_network(self.node.rules().max_value),
             parallel: parallel.clamp(1, MAX_PARALLEL),
-            first_pause: FIRST_PAUSE,
+            retry_delay: FIRST_RETRY_DELAY,
         }
     }
 }
@@ -281,5 +281,5 @@ impl Repaired {
 struct Plan {
     limits: tree::SizeLimits,
     parallel: usize,
-    first_pause: Duration,
+    retry_delay: Duration,
 }

@@ -36,7 +36,7 @@ pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
 pub use self::proxy::ProxyError;
 pub use self::records::topic_key;
-pub(crate) use self::seen::Seen;
+pub(crate) use self::seen::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 use crate::connectivity::role::Reachability;
@@ -85,7 +85,7 @@ pub(crate) struct Inner<A> {
     pub(crate) published: Option<Receiver<bool>>,
     pub(crate) withdraw_record: Option<WithdrawRecord>,
     /// The newest versions of mutable records that this node has read or written.
-    pub(crate) seen: Mutex<Seen>,
+    pub(crate) seen: Mutex<VersionCache>,
     pub(crate) stores: bool,
     pub(crate) policy: Arc<Policy>,
     /// The addresses that this node accepts from others.
@@ -348,7 +348,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn contacts(&self) -> Result<Vec<(u32, Contact<A>)>, NodeError> {
-        self.look(|machine| {
+        self.inspect(|machine| {
             let local = machine.local_id().to_key();
             let contacts = machine.table().contacts().map(|entry| entry.contact.clone());
             let with_bucket = |contact: Contact<A>| (contact.id.distance(local).leading_zeros(), contact);
@@ -362,7 +362,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// # Errors
     /// [`NodeError::Stopped`].
     pub async fn stats(&self) -> Result<NodeStats, NodeError> {
-        let core = self.look(Kademlia::stats).await?;
+        let core = self.inspect(Kademlia::stats).await?;
         Ok(NodeStats {
             core,
             transport: (self.inner.transport.stats)(),
@@ -418,7 +418,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// Reads from the state machine, on the driver's task.
-    async fn look<T: Send + 'static>(
+    async fn inspect<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
     ) -> Result<T, NodeError> {

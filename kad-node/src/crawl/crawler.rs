@@ -14,7 +14,7 @@ use kad_core::{Contact, NodeId, QueryError};
 
 use super::CrawlProgress;
 use super::table_dump::TableDump;
-use super::tally::{Mentions, Tally, note};
+use super::tally::{BucketCounts, Mentions, add_mention};
 
 /// Requests without an answer after which an address is given up, as for contacts of the routing table.
 const ATTEMPTS: u8 = 2;
@@ -26,16 +26,16 @@ const MAX_ADDRESSES: usize = 3;
 /// A node that alone has named this many unresponsive contacts, and four times as many as responsive ones, is
 /// considered malicious: its other contacts are not asked. This is a quarter of the default number of parallel
 /// requests.
-const MAX_SILENT: u32 = 8;
+const MAX_UNRESPONSIVE: u32 = 8;
 
 /// A known node. With its id, it takes 64 bytes and an address, as there may be a million of them.
 #[derive(Debug)]
-pub(super) struct Heard<A> {
+pub(super) struct KnownNode<A> {
     pub(super) address: A,
     /// Needed only until its state is known.
     pending: Option<Box<Pending<A>>>,
     /// Its shortest round-trip time in microseconds; `u32::MAX` without an answer.
-    fastest: u32,
+    min_rtt: u32,
     /// Number of its known addresses, at most [`MAX_ADDRESSES`].
     addresses: u8,
     pub(super) state: State,
@@ -47,30 +47,30 @@ struct Pending<A> {
     /// Further addresses, which have not been tried.
     others: Vec<A>,
     mentions: Mentions,
-    namer: Namer,
+    referrer: Referrer,
 }
 
 /// Which nodes named a contact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Namer {
+enum Referrer {
     /// The crawling node, or several nodes.
     Trusted,
     One(NodeId),
     /// A malicious node. The contact is not asked until another node names it.
-    Liar(NodeId),
+    Malicious(NodeId),
 }
 
 /// Counters of the contacts that only one node has named.
 #[derive(Debug, Clone, Copy, Default)]
-struct Account {
+struct Reputation {
     answered: u32,
-    silent: u32,
+    unresponsive: u32,
 }
 
-impl<A> Heard<A> {
+impl<A> KnownNode<A> {
     /// Its shortest round-trip time.
-    pub(super) fn fastest(&self) -> Option<Duration> {
-        (self.fastest != u32::MAX).then(|| Duration::from_micros(self.fastest.into()))
+    pub(super) fn min_rtt(&self) -> Option<Duration> {
+        (self.min_rtt != u32::MAX).then(|| Duration::from_micros(self.min_rtt.into()))
     }
 
     fn pending(&mut self) -> &mut Pending<A> {
@@ -78,7 +78,7 @@ impl<A> Heard<A> {
             Box::new(Pending {
                 others: Vec::new(),
                 mentions: Mentions::new(),
-                namer: Namer::Trusted,
+                referrer: Referrer::Trusted,
             })
         })
     }
@@ -108,24 +108,24 @@ impl State {
 pub(crate) struct Crawler<A> {
     own: NodeId,
     max_nodes: usize,
-    pub(super) nodes: HashMap<NodeId, Heard<A>>,
+    pub(super) nodes: HashMap<NodeId, KnownNode<A>>,
     /// Nodes that were not asked yet.
     queue: VecDeque<Contact<A>>,
     /// Dumps to continue, at most one for each parallel request.
-    open: VecDeque<TableDump<A>>,
+    continued: VecDeque<TableDump<A>>,
     /// Dumps whose request is repeated after all others.
-    again: VecDeque<TableDump<A>>,
+    retries: VecDeque<TableDump<A>>,
     /// Dumps whose request could not be sent.
     postponed: VecDeque<TableDump<A>>,
     /// By the node that was the first to name the contacts.
-    accounts: HashMap<NodeId, Account>,
+    reputations: HashMap<NodeId, Reputation>,
     in_flight: usize,
     pub(super) requests: u64,
     pub(super) unanswered: u64,
     pub(super) left_out: u64,
     /// Nodes whose state is known.
     settled: usize,
-    pub(super) tally: Tally,
+    pub(super) bucket_counts: BucketCounts,
 }
 
 impl<A: Clone + PartialEq> Crawler<A> {
@@ -136,19 +136,19 @@ impl<A: Clone + PartialEq> Crawler<A> {
             max_nodes,
             nodes: HashMap::new(),
             queue: VecDeque::new(),
-            open: VecDeque::new(),
-            again: VecDeque::new(),
+            continued: VecDeque::new(),
+            retries: VecDeque::new(),
             postponed: VecDeque::new(),
-            accounts: HashMap::new(),
+            reputations: HashMap::new(),
             in_flight: 0,
             requests: 0,
             unanswered: 0,
             left_out: 0,
             settled: 0,
-            tally: Tally::new(),
+            bucket_counts: BucketCounts::new(),
         };
         for contact in contacts {
-            crawler.hear(contact);
+            crawler.add_contact(contact);
         }
         crawler
     }
@@ -156,13 +156,13 @@ impl<A: Clone + PartialEq> Crawler<A> {
     /// The table dump whose request is next, to be passed back with the result. `None` if there is none until another
     /// request ends. The crawl is complete if none is in flight.
     pub(crate) fn next(&mut self) -> Option<TableDump<A>> {
-        let mut next = self.open.pop_front();
-        next = next.or_else(|| self.next_credible().map(TableDump::new));
-        next = next.or_else(|| self.again.pop_front());
+        let mut next = self.continued.pop_front();
+        next = next.or_else(|| self.next_unasked().map(TableDump::new));
+        next = next.or_else(|| self.retries.pop_front());
         if next.is_none() && self.in_flight == 0 {
             next = self.postponed.pop_front();
-            if let Some(interview) = &mut next {
-                interview.alone = true;
+            if let Some(dump) = &mut next {
+                dump.is_last = true;
             }
         }
         self.in_flight += usize::from(next.is_some());
@@ -170,94 +170,93 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// The next node that was not asked yet, without those that only a malicious node has named.
-    fn next_credible(&mut self) -> Option<Contact<A>> {
+    fn next_unasked(&mut self) -> Option<Contact<A>> {
         while let Some(contact) = self.queue.pop_front() {
-            if !self.is_named_by_liar(contact.id) {
+            if !self.has_malicious_referrer(contact.id) {
                 return Some(contact);
             }
             if let Some(node) = self.nodes.get_mut(&contact.id)
                 && let Some(pending) = &mut node.pending
-                && let Namer::One(liar) = pending.namer
+                && let Referrer::One(referrer) = pending.referrer
             {
-                pending.namer = Namer::Liar(liar);
+                pending.referrer = Referrer::Malicious(referrer);
             }
         }
         None
     }
 
-    fn namer(&self, id: NodeId) -> Option<NodeId> {
-        match self.nodes.get(&id)?.pending.as_ref()?.namer {
-            Namer::One(namer) | Namer::Liar(namer) => Some(namer),
-            Namer::Trusted => None,
+    fn referrer(&self, id: NodeId) -> Option<NodeId> {
+        match self.nodes.get(&id)?.pending.as_ref()?.referrer {
+            Referrer::One(referrer) | Referrer::Malicious(referrer) => Some(referrer),
+            Referrer::Trusted => None,
         }
     }
 
-    fn is_named_by_liar(&self, id: NodeId) -> bool {
-        let account = self.namer(id).and_then(|namer| self.accounts.get(&namer));
-        account.is_some_and(|account| account.silent >= MAX_SILENT && account.silent > 4 * account.answered)
+    fn has_malicious_referrer(&self, id: NodeId) -> bool {
+        let reputation = self
+            .referrer(id)
+            .and_then(|referrer| self.reputations.get(&referrer));
+        reputation.is_some_and(|reputation| {
+            reputation.unresponsive >= MAX_UNRESPONSIVE && reputation.unresponsive > 4 * reputation.answered
+        })
     }
 
     /// Handles an answer.
-    pub(crate) fn on_contacts(
-        &mut self,
-        mut interview: TableDump<A>,
-        closer: Vec<Contact<A>>,
-        took: Duration,
-    ) {
+    pub(crate) fn on_contacts(&mut self, mut dump: TableDump<A>, closer: Vec<Contact<A>>, took: Duration) {
         self.in_flight = self.in_flight.saturating_sub(1);
         self.requests += 1;
-        let id = interview.contact.id;
+        let id = dump.contact.id;
         self.settle(id, State::Answered);
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.address = interview.contact.address.clone();
+            node.address = dump.contact.address.clone();
             let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX - 1);
-            node.fastest = node.fastest.min(micros);
+            node.min_rtt = node.min_rtt.min(micros);
         }
-        for (bucket, contact) in interview.on_contacts(closer) {
+        for (bucket, contact) in dump.on_contacts(closer) {
             // Honest nodes leave out the requesting node, so do not count it for the others.
             if contact.id != self.own {
-                self.weigh(bucket, contact, id);
+                self.on_returned_contact(bucket, contact, id);
             }
         }
-        interview.alone = false;
-        if !interview.is_complete {
-            self.open.push_back(interview);
+        dump.is_last = false;
+        if !dump.is_complete {
+            self.continued.push_back(dump);
         }
-        self.release();
+        self.resume_postponed();
     }
 
     /// Handles a failed request.
-    pub(crate) fn on_failed(&mut self, mut interview: TableDump<A>, why: QueryError) {
+    pub(crate) fn on_failed(&mut self, mut dump: TableDump<A>, why: QueryError) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        let id = interview.contact.id;
+        let id = dump.contact.id;
         match why {
             QueryError::Refused => {
                 self.requests += 1;
                 // An earlier answer takes precedence.
                 self.settle(id, State::Refused);
-                self.release();
+                self.resume_postponed();
             }
             QueryError::Unanswered => {
                 self.requests += 1;
                 self.unanswered += 1;
-                interview.unanswered += 1;
-                interview.alone = false;
-                if interview.unanswered == 1
-                    && let Some(namer) = self.namer(id)
+                dump.unanswered += 1;
+                dump.is_last = false;
+                if dump.unanswered == 1
+                    && let Some(referrer) = self.referrer(id)
                 {
-                    self.accounts.entry(namer).or_default().silent += 1;
+                    self.reputations.entry(referrer).or_default().unresponsive += 1;
                 }
-                if interview.unanswered < ATTEMPTS && !self.is_named_by_liar(id) {
-                    self.again.push_back(interview);
+                if dump.unanswered < ATTEMPTS && !self.has_malicious_referrer(id) {
+                    self.retries.push_back(dump);
                 } else {
-                    self.give_up(interview.contact);
+                    self.give_up(dump.contact);
                 }
-                self.release();
+                self.resume_postponed();
             }
             // The request was not sent. Retry it after another one, or drop it if there is none.
-            _ if !interview.alone => self.postponed.push_back(interview),
+            _ if !dump.is_last => self.postponed.push_back(dump),
             // It has not answered before, and its address group has reached its dial limit.
-            _ if interview.unanswered > 0 => self.give_up(interview.contact),
+            _ if dump.unanswered > 0 => self.give_up(dump.contact),
             _ => {}
         }
     }
@@ -272,39 +271,39 @@ impl<A: Clone + PartialEq> Crawler<A> {
     }
 
     /// Retries one request that could not be sent.
-    fn release(&mut self) {
-        self.open.extend(self.postponed.pop_front());
+    fn resume_postponed(&mut self) {
+        self.continued.extend(self.postponed.pop_front());
     }
 
     /// Handles a contact that a node has in this bucket.
-    fn weigh(&mut self, bucket: u8, contact: Contact<A>, namer: NodeId) {
+    fn on_returned_contact(&mut self, bucket: u8, contact: Contact<A>, referrer: NodeId) {
         let id = contact.id;
-        self.tally.named(bucket);
+        self.bucket_counts.named(bucket);
         let is_new = !self.nodes.contains_key(&id);
-        self.hear(contact.clone());
+        self.add_contact(contact.clone());
         let Some(node) = self.nodes.get_mut(&id) else {
             return; // Beyond `max_nodes`.
         };
         match node.state {
             State::Unknown => {
                 let pending = node.pending();
-                note(&mut pending.mentions, bucket);
-                match pending.namer {
-                    _ if is_new => pending.namer = Namer::One(namer),
-                    Namer::One(first) if first != namer => pending.namer = Namer::Trusted,
-                    Namer::Liar(first) if first != namer => {
-                        pending.namer = Namer::Trusted;
+                add_mention(&mut pending.mentions, bucket);
+                match pending.referrer {
+                    _ if is_new => pending.referrer = Referrer::One(referrer),
+                    Referrer::One(first) if first != referrer => pending.referrer = Referrer::Trusted,
+                    Referrer::Malicious(first) if first != referrer => {
+                        pending.referrer = Referrer::Trusted;
                         self.queue.push_back(contact);
                     }
                     _ => {}
                 }
             }
-            state => self.tally.count(bucket, state.is_alive(), 1),
+            state => self.bucket_counts.count(bucket, state.is_alive(), 1),
         }
     }
 
     /// Adds a node, or another address of a known one.
-    fn hear(&mut self, contact: Contact<A>) {
+    fn add_contact(&mut self, contact: Contact<A>) {
         if contact.id == self.own {
             return;
         }
@@ -314,14 +313,14 @@ impl<A: Clone + PartialEq> Crawler<A> {
                 self.left_out += 1;
                 return;
             }
-            let heard = Heard {
+            let node = KnownNode {
                 address: contact.address.clone(),
                 pending: None,
-                fastest: u32::MAX,
+                min_rtt: u32::MAX,
                 addresses: 1,
                 state: State::Unknown,
             };
-            self.nodes.insert(contact.id, heard);
+            self.nodes.insert(contact.id, node);
             self.queue.push_back(contact);
             return;
         };
@@ -361,15 +360,15 @@ impl<A: Clone + PartialEq> Crawler<A> {
         let (before, pending) = (std::mem::replace(&mut node.state, state), node.pending.take());
         self.settled += usize::from(before == State::Unknown);
         if let Some(pending) = pending {
-            if let (Namer::One(namer), true) = (pending.namer, state.is_alive()) {
-                self.accounts.entry(namer).or_default().answered += 1;
+            if let (Referrer::One(referrer), true) = (pending.referrer, state.is_alive()) {
+                self.reputations.entry(referrer).or_default().answered += 1;
             }
-            self.tally.settle(pending.mentions, state.is_alive());
+            self.bucket_counts.settle(pending.mentions, state.is_alive());
         }
     }
 
     /// A known node that has not answered any request.
-    fn unconfirmed(&mut self, id: NodeId) -> Option<&mut Heard<A>> {
+    fn unconfirmed(&mut self, id: NodeId) -> Option<&mut KnownNode<A>> {
         self.nodes.get_mut(&id).filter(|node| !node.state.is_alive())
     }
 }

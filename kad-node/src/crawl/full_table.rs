@@ -15,7 +15,7 @@ use kad_net::WireAddress;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use crate::crawl::{Crawler, follow};
+use crate::crawl::{Crawler, run_crawler};
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::{JoinState, TableState};
 use crate::error::SpawnError;
@@ -35,10 +35,10 @@ const MIN_CRAWL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest pause between two requests of a crawl, and the pause in the first one, whose length is unknown. 200
 /// requests a second cause about 2 Mbit/s of answers, and find a network of 10,000 nodes within ten minutes.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(5);
+const MIN_REQUEST_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Nodes that a crawl tracks for each contact that the table can hold: half of them may be dead.
-const HEARD_PER_CONTACT: usize = 2;
+const TRACKED_PER_CONTACT: usize = 2;
 
 /// The kind of routing table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -199,10 +199,10 @@ impl<A: WireAddress> TableCrawler<A> {
                     Ok(PeerContacts::of(answer))
                 }
             };
-            let bound = self.full.contacts.saturating_mul(HEARD_PER_CONTACT);
+            let bound = self.full.contacts.saturating_mul(TRACKED_PER_CONTACT);
             let mut crawler = Crawler::new(self.own, bound, contacts);
             let parallel = self.full.parallel.clamp(1, MAX_PARALLEL);
-            if follow(&mut crawler, parallel, ask, |_| {}).await.is_err() {
+            if run_crawler(&mut crawler, parallel, ask, |_| {}).await.is_err() {
                 return;
             }
             let found = crawler.report(true, false, started.elapsed());
@@ -226,7 +226,7 @@ fn pause(crawl_interval: Duration, last: u64) -> Duration {
         Ok(0) | Err(_) => Duration::ZERO,
         Ok(requests) => crawl_interval * 9 / 10 / requests,
     };
-    even.max(SHORTEST_PAUSE)
+    even.max(MIN_REQUEST_INTERVAL)
 }
 
 #[cfg(test)]
@@ -236,10 +236,10 @@ mod tests {
     #[test]
     fn requests_are_spread_over_the_interval_with_a_minimum_pause() {
         let hour = Duration::from_secs(3600);
-        assert_eq!(pause(hour, 0), SHORTEST_PAUSE);
+        assert_eq!(pause(hour, 0), MIN_REQUEST_INTERVAL);
         assert_eq!(pause(hour, 3240), Duration::from_secs(1));
-        assert_eq!(pause(hour, 100_000_000), SHORTEST_PAUSE);
-        assert_eq!(pause(hour, u64::MAX), SHORTEST_PAUSE);
+        assert_eq!(pause(hour, 100_000_000), MIN_REQUEST_INTERVAL);
+        assert_eq!(pause(hour, u64::MAX), MIN_REQUEST_INTERVAL);
         assert_eq!(pause(MIN_CRAWL_INTERVAL, 1), Duration::from_millis(900));
     }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kad_core::AddressGroups;
 use kad_net::WireAddress;
 
-use super::crawler::{Crawler, Heard, State};
-use super::tally::Counted;
+use super::crawler::{Crawler, KnownNode, State};
+use super::tally::BucketCount;
 
 /// The number of address groups that are listed, largest first.
 pub const MAX_GROUPS: usize = 20;
@@ -200,7 +200,7 @@ impl<A: WireAddress> Crawler<A> {
         let reachable = answered + refused;
         let alive = self.nodes.values().filter(|node| node.state.is_alive());
         let ips = alive.filter_map(|node| node.address.sockets().first().map(std::net::SocketAddr::ip));
-        let census = |(bucket, Counted { named, alive, dead })| BucketCensus {
+        let census = |(bucket, BucketCount { named, alive, dead })| BucketCensus {
             bucket,
             contacts: named as f64 / answered.max(1) as f64,
             known: alive + dead,
@@ -218,9 +218,9 @@ impl<A: WireAddress> Crawler<A> {
             requests: self.requests,
             unanswered: self.unanswered,
             took,
-            latency: Latency::new(self.nodes.values().filter_map(Heard::fastest)),
+            latency: Latency::new(self.nodes.values().filter_map(KnownNode::min_rtt)),
             groups: Groups::new(ips),
-            buckets: self.tally.buckets().map(census).collect(),
+            buckets: self.bucket_counts.buckets().map(census).collect(),
         }
     }
 }

@@ -11,7 +11,7 @@ use kad_core::{Contact, Key, NodeId};
 
 /// The most requests to one node. With random ids, the last bucket of a routing table is about log2(nodes / k), which
 /// is 16 in a network of a million; a node with many more contacts has invented them.
-pub(crate) const MAX_QUESTIONS: u32 = 40;
+pub(crate) const MAX_REQUESTS: u32 = 40;
 
 /// The known part of the routing table of one node.
 #[derive(Debug)]
@@ -20,12 +20,12 @@ pub(crate) struct TableDump<A> {
     pub(crate) contact: Contact<A>,
     /// The bucket for the next request.
     bucket: u32,
-    /// Ids in its answers, at most those of [`MAX_QUESTIONS`] answers.
+    /// Ids in its answers, at most those of [`MAX_REQUESTS`] answers.
     named: BTreeSet<NodeId>,
     /// Consecutive requests without an answer.
     pub(super) unanswered: u8,
     /// Whether no other request is left, so a request that cannot be sent now is dropped.
-    pub(super) alone: bool,
+    pub(super) is_last: bool,
     /// Whether no further request is needed.
     pub(super) is_complete: bool,
 }
@@ -37,7 +37,7 @@ impl<A> TableDump<A> {
             bucket: 0,
             named: BTreeSet::new(),
             unanswered: 0,
-            alone: false,
+            is_last: false,
             is_complete: false,
         }
     }
@@ -67,7 +67,7 @@ impl<A> TableDump<A> {
             }
         }
         self.bucket += 1;
-        self.is_complete |= self.bucket >= MAX_QUESTIONS;
+        self.is_complete |= self.bucket >= MAX_REQUESTS;
         contacts
     }
 }
@@ -81,20 +81,20 @@ mod tests {
     use super::*;
 
     /// Queries a table until its dump is complete. Returns the ids received and the number of requests.
-    fn interviewed(table: &RoutingTable<u32>, k: usize) -> (BTreeSet<NodeId>, u32) {
-        let mut interview = TableDump::new(Contact::new(table.local(), 0));
+    fn dump_table(table: &RoutingTable<u32>, k: usize) -> (BTreeSet<NodeId>, u32) {
+        let mut dump = TableDump::new(Contact::new(table.local(), 0));
         let mut scratch = ClosestScratch::default();
         let mut named = BTreeSet::new();
-        for questions in 1.. {
-            let closest = table.closest(interview.target(), k, &mut scratch);
-            let news = interview.on_contacts(closest.map(|entry| *entry.contact).collect());
-            for (bucket, contact) in news {
+        for requests in 1.. {
+            let closest = table.closest(dump.target(), k, &mut scratch);
+            let contacts = dump.on_contacts(closest.map(|entry| *entry.contact).collect());
+            for (bucket, contact) in contacts {
                 let shared = contact.id.distance(table.local().to_key()).leading_zeros();
                 assert_eq!(u32::from(bucket), shared);
                 assert!(named.insert(contact.id), "named twice");
             }
-            if interview.is_complete {
-                return (named, questions);
+            if dump.is_complete {
+                return (named, requests);
             }
         }
         unreachable!("the range has no end");
@@ -116,23 +116,23 @@ mod tests {
                 let _ = table.answered(Instant::ZERO, &Contact::new(NodeId::from_limbs(limbs), 1), None);
             }
             let buckets = table.deepest().map_or(0, |deepest| deepest + 1);
-            prop_assume!(buckets < MAX_QUESTIONS);
+            prop_assume!(buckets < MAX_REQUESTS);
             let all: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
-            let (named, questions) = interviewed(&table, k);
+            let (named, requests) = dump_table(&table, k);
             prop_assert_eq!(named, all);
-            prop_assert!(questions <= buckets + 1, "{} requests for {} buckets", questions, buckets);
+            prop_assert!(requests <= buckets + 1, "{} requests for {} buckets", requests, buckets);
         }
 
         #[test]
         fn a_dump_ends_whatever_the_answers(answers in prop::collection::vec(any::<[u8; 32]>(), 50..60)) {
-            let mut interview = TableDump::new(Contact::new(NodeId::default(), 0));
+            let mut dump = TableDump::new(Contact::new(NodeId::default(), 0));
             let mut answers = answers.into_iter();
-            for question in 1..=MAX_QUESTIONS {
+            for request in 1..=MAX_REQUESTS {
                 // A new id in every answer, as near as a malicious node chooses.
                 let mut id = answers.next().expect("more answers than requests");
                 id[..5].fill(0);
-                interview.on_contacts(vec![Contact::new(NodeId::from_bytes(id), 1)]);
-                prop_assert_eq!(interview.is_complete, question == MAX_QUESTIONS);
+                dump.on_contacts(vec![Contact::new(NodeId::from_bytes(id), 1)]);
+                prop_assert_eq!(dump.is_complete, request == MAX_REQUESTS);
             }
         }
     }

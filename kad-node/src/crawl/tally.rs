@@ -10,7 +10,7 @@ const BUCKETS: usize = kad_core::ID_BITS as usize;
 pub(super) type Mentions = Vec<(u8, u32)>;
 
 /// Counts a contact whose state is not known. There are at most 256 counters, one for each bucket.
-pub(super) fn note(mentions: &mut Mentions, bucket: u8) {
+pub(super) fn add_mention(mentions: &mut Mentions, bucket: u8) {
     match mentions.iter_mut().find(|(at, _)| *at == bucket) {
         Some((_, count)) => *count = count.saturating_add(1),
         None => mentions.push((bucket, 1)),
@@ -19,7 +19,7 @@ pub(super) fn note(mentions: &mut Mentions, bucket: u8) {
 
 /// The counters of one bucket.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Counted {
+pub(super) struct BucketCount {
     /// Contacts in answers.
     pub(super) named: u64,
     /// Live contacts.
@@ -30,11 +30,11 @@ pub(super) struct Counted {
 
 /// The sum over all routing tables.
 #[derive(Debug)]
-pub(super) struct Tally(Box<[Counted; BUCKETS]>);
+pub(super) struct BucketCounts(Box<[BucketCount; BUCKETS]>);
 
-impl Tally {
+impl BucketCounts {
     pub(super) fn new() -> Self {
-        Self(Box::new([Counted::default(); BUCKETS]))
+        Self(Box::new([BucketCount::default(); BUCKETS]))
     }
 
     /// Counts a contact in an answer.
@@ -42,26 +42,26 @@ impl Tally {
         self.0[usize::from(bucket)].named += 1;
     }
 
-    /// Counts a contact whose state is known, `many` times.
-    pub(super) fn count(&mut self, bucket: u8, alive: bool, many: u32) {
-        let counted = &mut self.0[usize::from(bucket)];
+    /// Counts a contact whose state is known, `times` times.
+    pub(super) fn count(&mut self, bucket: u8, alive: bool, times: u32) {
+        let counts = &mut self.0[usize::from(bucket)];
         match alive {
-            true => counted.alive += u64::from(many),
-            false => counted.dead += u64::from(many),
+            true => counts.alive += u64::from(times),
+            false => counts.dead += u64::from(times),
         }
     }
 
     /// Adds the counters of a contact whose state is now known.
     pub(super) fn settle(&mut self, mentions: Mentions, alive: bool) {
-        for (bucket, many) in mentions {
-            self.count(bucket, alive, many);
+        for (bucket, times) in mentions {
+            self.count(bucket, alive, times);
         }
     }
 
     /// The buckets with contacts, the most distant first.
-    pub(super) fn buckets(&self) -> impl Iterator<Item = (u32, Counted)> {
+    pub(super) fn buckets(&self) -> impl Iterator<Item = (u32, BucketCount)> {
         let all = (0..).zip(self.0.iter().copied());
-        all.filter(|(_, counted)| counted.named > 0)
+        all.filter(|(_, counts)| counts.named > 0)
     }
 }
 
@@ -71,21 +71,21 @@ mod tests {
 
     #[test]
     fn a_contact_is_counted_once_its_state_is_known() {
-        let (mut tally, mut mentions) = (Tally::new(), Mentions::new());
+        let (mut bucket_counts, mut mentions) = (BucketCounts::new(), Mentions::new());
         for bucket in [3, 0, 3, 3] {
-            tally.named(bucket);
-            note(&mut mentions, bucket);
+            bucket_counts.named(bucket);
+            add_mention(&mut mentions, bucket);
         }
         assert!(
-            tally
+            bucket_counts
                 .buckets()
-                .all(|(_, counted)| counted.alive + counted.dead == 0)
+                .all(|(_, counts)| counts.alive + counts.dead == 0)
         );
-        tally.settle(mentions, false);
-        tally.named(3);
-        tally.count(3, true, 1);
-        let counted = |named, alive, dead| Counted { named, alive, dead };
-        let buckets: Vec<_> = tally.buckets().collect();
-        assert_eq!(buckets, [(0, counted(1, 0, 1)), (3, counted(4, 1, 3))]);
+        bucket_counts.settle(mentions, false);
+        bucket_counts.named(3);
+        bucket_counts.count(3, true, 1);
+        let counts = |named, alive, dead| BucketCount { named, alive, dead };
+        let buckets: Vec<_> = bucket_counts.buckets().collect();
+        assert_eq!(buckets, [(0, counts(1, 0, 1)), (3, counts(4, 1, 3))]);
     }
 }

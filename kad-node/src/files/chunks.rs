@@ -13,7 +13,7 @@ use crate::storage::{blocking, slot};
 use crate::{Node, NodeError, PutOptions, Stored, Value};
 
 /// A store of immutable values.
-pub(super) trait Chunks: Sync {
+pub(super) trait ChunkStore: Sync {
     /// Address of a holder.
     type Address: Send;
 
@@ -29,7 +29,7 @@ pub(super) trait Chunks: Sync {
     fn get(&self, key: Key) -> impl Future<Output = Result<Option<Value>, NodeError>> + Send;
 
     /// Whether a value has fewer than `wanted` replicas, and fewer than the network could hold.
-    fn lacks_copies(
+    fn is_under_replicated(
         &self,
         content: Content,
         value: &Bytes,
@@ -50,7 +50,7 @@ pub(super) trait Chunks: Sync {
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
 }
 
-impl<A: WireAddress> Chunks for Node<A> {
+impl<A: WireAddress> ChunkStore for Node<A> {
     type Address = A;
 
     async fn put(
@@ -69,7 +69,12 @@ impl<A: WireAddress> Chunks for Node<A> {
         Self::get(self, key).await
     }
 
-    async fn lacks_copies(&self, content: Content, value: &Bytes, wanted: usize) -> Result<bool, NodeError> {
+    async fn is_under_replicated(
+        &self,
+        content: Content,
+        value: &Bytes,
+        wanted: usize,
+    ) -> Result<bool, NodeError> {
         let now = unix_now();
         let record = Record::with_content(content, value, now + Duration::from_secs(1), self.rules(), now)?;
         let (key, digest) = (record.key(), record.digest());
@@ -109,27 +114,27 @@ impl<A: WireAddress> Chunks for Node<A> {
     }
 }
 
-/// [`Chunks::put`] with up to [`ATTEMPTS`] attempts, if the error is transient.
-pub(super) async fn put_with_retries<C: Chunks>(
+/// [`ChunkStore::put`] with up to [`ATTEMPTS`] attempts, if the error is transient.
+pub(super) async fn put_with_retries<C: ChunkStore>(
     chunks: &C,
     content: Content,
     value: &Bytes,
     options: PutOptions,
-    first_pause: Duration,
+    retry_delay: Duration,
 ) -> Result<Stored<C::Address>, NodeError> {
-    retry(first_pause, || chunks.put(content, value, options), |_| false).await
+    retry(retry_delay, || chunks.put(content, value, options), |_| false).await
 }
 
-/// [`Chunks::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value that a
+/// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value that a
 /// tree names, `None` is retried too.
 pub(super) async fn get_with_retries(
-    chunks: &impl Chunks,
+    chunks: &impl ChunkStore,
     key: Key,
     must_exist: bool,
-    first_pause: Duration,
+    retry_delay: Duration,
 ) -> Result<Option<Value>, NodeError> {
     let is_missing = |found: &Option<Value>| must_exist && found.is_none();
-    retry(first_pause, || chunks.get(key), is_missing).await
+    retry(retry_delay, || chunks.get(key), is_missing).await
 }
 
 async fn retry<T, F: Future<Output = Result<T, NodeError>>>(

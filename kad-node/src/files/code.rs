@@ -88,7 +88,7 @@ impl Code {
 
     /// The parity chunks to configure, at least 2. A single parity chunk would be the sum of the data chunks, so in a
     /// stripe of one chunk it would equal that chunk and share its key.
-    fn columns(self) -> usize {
+    fn recovery_shards(self) -> usize {
         usize::from(self.parity).max(2)
     }
 
@@ -97,7 +97,7 @@ impl Code {
         let length = shard_length(data.iter().map(Bytes::len).max().unwrap_or_default());
         let engine = DefaultEngine::new();
         let encode = || {
-            let mut encoder = HighRateEncoder::new(data.len(), self.columns(), length, engine, None)?;
+            let mut encoder = HighRateEncoder::new(data.len(), self.recovery_shards(), length, engine, None)?;
             for chunk in data {
                 encoder.add_original_shard(padded(chunk, length))?;
             }
@@ -118,7 +118,8 @@ impl Code {
         length: usize,
     ) -> Option<Vec<(usize, Bytes)>> {
         let engine = DefaultEngine::new();
-        let mut decoder = HighRateDecoder::new(data.len(), self.columns(), length, engine, None).ok()?;
+        let mut decoder =
+            HighRateDecoder::new(data.len(), self.recovery_shards(), length, engine, None).ok()?;
         for (i, chunk) in data.iter().enumerate() {
             if let Some(chunk) = chunk {
                 decoder.add_original_shard(i, padded(chunk, length)).ok()?;

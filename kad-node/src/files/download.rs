@@ -7,7 +7,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Key;
 use kad_core::record::Content;
 
-use super::chunks::{Chunks, get_with_retries};
+use super::chunks::{ChunkStore, get_with_retries};
 use super::stripe::{FetchedStripe, Fetcher};
 use super::tree::{IndexError, Shape, Step, TreeReader};
 use super::{FetchedFile, GetFileError, Plan};
@@ -22,9 +22,9 @@ pub(super) struct Root {
 }
 
 impl Root {
-    pub(super) async fn fetch(chunks: &impl Chunks, plan: Plan, key: Key) -> Result<Self, GetFileError> {
+    pub(super) async fn fetch(chunks: &impl ChunkStore, plan: Plan, key: Key) -> Result<Self, GetFileError> {
         let offset = 0;
-        let value = get_with_retries(chunks, key, false, plan.first_pause)
+        let value = get_with_retries(chunks, key, false, plan.retry_delay)
             .await
             .map_err(|source| GetFileError::Lookup { offset, key, source })?
             .ok_or(GetFileError::NotFound { key })?;
@@ -32,7 +32,7 @@ impl Root {
             Content::Plain(_) => None,
             Content::FileIndex => match TreeReader::new(&value.bytes, plan.limits) {
                 Ok(reader) => Some(reader),
-                Err(IndexError::NoRoom) => return Err(GetFileError::TinyValues),
+                Err(IndexError::TinyValues) => return Err(GetFileError::TinyValues),
                 Err(source) => return Err(GetFileError::BadIndex { key, source }),
             },
         };
@@ -65,7 +65,7 @@ pub(super) struct Download<'a, C> {
 
 type Fetching<'a, T> = BoxFuture<'a, Result<T, GetFileError>>;
 
-impl<'a, C: Chunks> Download<'a, C> {
+impl<'a, C: ChunkStore> Download<'a, C> {
     /// Maintains the replicas of the root if requested.
     pub(super) async fn start(fetcher: &'a Fetcher<'a, C>, root: Root) -> Self {
         let Root { key, value, reader } = root;

@@ -23,48 +23,48 @@ use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
 use zeroize::Zeroizing;
 
 /// Length of a secret in bytes: 256 bits.
-const SECRET: usize = 32;
+const SECRET_BYTES: usize = 32;
 
 /// Length of the authentication tag of a chunk, in bytes.
-pub(super) const TAG: usize = 16;
+pub(super) const TAG_BYTES: usize = 16;
 
 /// Length of a commitment in bytes.
-pub(super) const COMMITMENT: usize = 32;
+pub(super) const COMMITMENT_BYTES: usize = 32;
 
 /// The beginning of every nonce.
-const PREFIX: [u8; 15] = *b"nautilus file 1";
+const NONCE_PREFIX: [u8; 15] = *b"nautilus file 1";
 
 const KEY_CONTEXT: &str = "nautilus-kad 2026-11 file seal key";
 const COMMITMENT_CONTEXT: &str = "nautilus-kad 2026-11 file seal commitment";
 
 /// The first byte of the padding after the content.
-const END: u8 = 0x80;
+const PADDING_MARKER: u8 = 0x80;
 
 /// Decrypts an encrypted file. It is generated when the file is stored, and the network never sees it.
 ///
 /// It is erased from memory when it is dropped, and `Debug` does not print it;
 /// [`Reference::reveal`](super::Reference::reveal) does.
 #[derive(Clone)]
-pub struct Secret(Zeroizing<[u8; SECRET]>);
+pub struct Secret(Zeroizing<[u8; SECRET_BYTES]>);
 
 /// A hash of a file's secret, stored in its index nodes. It reveals whether a secret belongs to the file and nothing
 /// else about it. It also makes the secret unique, which authentication tags do not guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Commitment(pub(super) [u8; COMMITMENT]);
+pub(super) struct Commitment(pub(super) [u8; COMMITMENT_BYTES]);
 
 impl Secret {
     /// Generates a secret from the operating system's entropy.
     pub(super) fn generate() -> Result<Self, io::Error> {
-        let mut secret = Zeroizing::new([0; SECRET]);
+        let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         getrandom::fill(secret.as_mut()).map_err(|error| io::Error::other(error.to_string()))?;
         Ok(Self(secret))
     }
 
-    pub(super) const fn from_bytes(secret: Zeroizing<[u8; SECRET]>) -> Self {
+    pub(super) const fn from_bytes(secret: Zeroizing<[u8; SECRET_BYTES]>) -> Self {
         Self(secret)
     }
 
-    pub(super) fn bytes(&self) -> &[u8; SECRET] {
+    pub(super) fn bytes(&self) -> &[u8; SECRET_BYTES] {
         &self.0
     }
 
@@ -108,7 +108,7 @@ impl Cipher {
     /// byte shorter.
     pub(super) fn encrypt(&self, chunk: u64, last: bool, payload: usize, content: &mut BytesMut) {
         if last {
-            content.extend([END]);
+            content.extend([PADDING_MARKER]);
             content.resize(payload, 0);
         }
         let tag = self
@@ -120,7 +120,7 @@ impl Cipher {
 
     /// Decrypts a chunk. `None` if it was not encrypted with this secret for this position.
     pub(super) fn decrypt(&self, chunk: u64, last: bool, encrypted: &[u8]) -> Option<Vec<u8>> {
-        let (content, tag) = encrypted.split_last_chunk::<TAG>()?;
+        let (content, tag) = encrypted.split_last_chunk::<TAG_BYTES>()?;
         let mut content = content.to_vec();
         self.0
             .decrypt_inout_detached(
@@ -132,7 +132,7 @@ impl Cipher {
             .ok()?;
         if last {
             let end = content.iter().rposition(|byte| *byte != 0)?;
-            if content[end] != END {
+            if content[end] != PADDING_MARKER {
                 return None;
             }
             content.truncate(end);
@@ -143,8 +143,8 @@ impl Cipher {
 
 fn nonce(chunk: u64, last: bool) -> XNonce {
     let mut nonce = [0; 24];
-    let (prefix, position) = nonce.split_at_mut(PREFIX.len());
-    prefix.copy_from_slice(&PREFIX);
+    let (prefix, position) = nonce.split_at_mut(NONCE_PREFIX.len());
+    prefix.copy_from_slice(&NONCE_PREFIX);
     position[..8].copy_from_slice(&chunk.to_be_bytes());
     position[8] = u8::from(last);
     nonce.into()
@@ -158,7 +158,7 @@ pub(super) mod tests {
 
     /// A predictable secret.
     pub(crate) fn secret(byte: u8) -> Secret {
-        Secret(Zeroizing::new([byte; SECRET]))
+        Secret(Zeroizing::new([byte; SECRET_BYTES]))
     }
 
     fn encrypted(secret_byte: u8, chunk: u64, last: bool, content: &[u8]) -> Vec<u8> {
@@ -180,9 +180,9 @@ pub(super) mod tests {
     #[test]
     fn the_last_chunk_has_the_same_length_whatever_its_content() {
         for length in [0, 1, 62, 63] {
-            let content = vec![END; length];
+            let content = vec![PADDING_MARKER; length];
             let encrypted = encrypted(1, 7, true, &content);
-            assert_eq!(encrypted.len(), 64 + TAG);
+            assert_eq!(encrypted.len(), 64 + TAG_BYTES);
             assert_eq!(
                 Cipher::new(&secret(1)).decrypt(7, true, &encrypted),
                 Some(content)
@@ -221,12 +221,12 @@ pub(super) mod tests {
         #[test]
         fn every_flipped_bit_and_every_other_length_is_detected(
             content in prop::collection::vec(any::<u8>(), 0..64),
-            bit in 0_usize..(64 + TAG) * 8,
-            kept in 0_usize..64 + TAG,
+            bit in 0_usize..(64 + TAG_BYTES) * 8,
+            length in 0_usize..64 + TAG_BYTES,
         ) {
             let cipher = Cipher::new(&secret(1));
             let mut encrypted = encrypted(1, 3, true, &content);
-            prop_assert_eq!(cipher.decrypt(3, true, &encrypted[..kept]), None);
+            prop_assert_eq!(cipher.decrypt(3, true, &encrypted[..length]), None);
             encrypted.push(0);
             prop_assert_eq!(cipher.decrypt(3, true, &encrypted), None);
             encrypted.pop();

@@ -5,11 +5,11 @@ use std::path::Path;
 use kad_net::WireAddress;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::chunks::Chunks;
+use super::chunks::ChunkStore;
 use super::download::{Download, Root};
 use super::encryption::{Cipher, Commitment};
-use super::part::{PartFile, PartialContent};
-use super::stripe::{Fetcher, Upkeep};
+use super::part::{PartialContent, PartialFile};
+use super::stripe::{Fetcher, Maintenance};
 use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress, Reference};
 
 impl<A: WireAddress> Files<'_, A> {
@@ -39,7 +39,7 @@ impl<A: WireAddress> Files<'_, A> {
     /// Fetches the file with this key or [`Reference`] to a path. The file appears there once it is complete and
     /// flushed to disk, and atomically replaces an existing one.
     ///
-    /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key. If an attempt fails
+    /// Until then it is `NAME.KEY.partial` in the same directory, with the first 16 digits of its key. If an attempt fails
     /// or is interrupted, that file remains and the next attempt with the same key and path resumes it: it verifies
     /// chunks that are there instead of fetching them again. A file that replaces another also removes the partial
     /// files that interrupted attempts left for the same path under other keys.
@@ -63,31 +63,31 @@ impl<A: WireAddress> Files<'_, A> {
 }
 
 pub(super) async fn fetch_to(
-    chunks: &impl Chunks,
+    chunks: &impl ChunkStore,
     plan: Plan,
     options: FetchOptions,
     file: &Reference,
     path: &Path,
     progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
-    let mut part = PartFile::open(path, file).await?;
-    let earlier = part.earlier(file.secret.as_ref()).await?;
-    let room = part.max_size().await.unwrap_or(u64::MAX);
+    let mut partial = PartialFile::open(path, file).await?;
+    let earlier = partial.earlier(file.secret.as_ref()).await?;
+    let room = partial.max_size().await.unwrap_or(u64::MAX);
     let bounded = options.max_bytes(options.max_bytes.min(room));
-    let fetched = fetch(chunks, plan, bounded, file, earlier, part.file(), progress).await;
+    let fetched = fetch(chunks, plan, bounded, file, earlier, partial.file(), progress).await;
     let fetched = fetched.map_err(|error| match error {
         GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
             GetFileError::DiskFull { bytes, room }
         }
         other => other,
     })?;
-    part.finish(fetched.bytes).await?;
+    partial.finish(fetched.bytes).await?;
     Ok(fetched)
 }
 
 /// Writes the whole file to `sink`, and fetches only the chunks that `earlier` lacks.
 pub(super) async fn fetch(
-    chunks: &impl Chunks,
+    chunks: &impl ChunkStore,
     plan: Plan,
     options: FetchOptions,
     file: &Reference,
@@ -111,7 +111,7 @@ pub(super) async fn fetch(
     };
     progress(done);
 
-    let fetcher = Fetcher::new(chunks, plan, options.repair.map(Upkeep::Repair), earlier);
+    let fetcher = Fetcher::new(chunks, plan, options.repair.map(Maintenance::Repair), earlier);
     let mut download = Download::start(&fetcher, root).await;
     while let Some(stripe) = download.next().await? {
         for (key, mut chunk) in stripe.chunks {

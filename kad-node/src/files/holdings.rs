@@ -18,7 +18,7 @@ use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
 
 pub use self::directory::{Forgotten, Holdings, HoldingsError};
-use super::survey::Tree;
+use super::survey::LocalTree;
 use super::tree::{SizeLimits, children};
 use super::{Code, Files};
 use crate::clock::unix_now;
@@ -32,7 +32,7 @@ pub const MAX_LISTED: usize = 10_000;
 pub const MAX_SAMPLE: u64 = 32;
 
 /// Records per read of the store.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
 /// A pinned file, or a pinned record that belongs to no file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,7 +128,7 @@ impl<A: WireAddress> Files<'_, A> {
         blocking(move || {
             let own = OwnRecords::read(&node.reader, &node.rules, unix_now())?;
             let (slots, shared) = own.slots_of(key, &roots)?;
-            for page in slots.chunks(PAGE) {
+            for page in slots.chunks(PAGE_SIZE) {
                 node.storage.remove(page.to_vec())?;
             }
             Ok(Forgotten::new(slots.len() as u64, shared, false))
@@ -157,7 +157,7 @@ impl<'a> OwnRecords<'a> {
             signed: Vec::new(),
             damaged: 0,
         };
-        let mut scan = Scan::all(PAGE).own();
+        let mut scan = Scan::all(PAGE_SIZE).own();
         loop {
             let page = reader.scan(&scan)?;
             own.damaged += page.damaged.len() as u64;
@@ -247,7 +247,7 @@ impl<'a> OwnRecords<'a> {
 
     /// Calls `visit` with each file in the order of keys. Files are read one at a time, because malicious trees may
     /// share most of their records.
-    fn for_each_file(&self, roots: &[Key], mut visit: impl FnMut(Key, Tree)) -> Result<(), StoreError> {
+    fn for_each_file(&self, roots: &[Key], mut visit: impl FnMut(Key, LocalTree)) -> Result<(), StoreError> {
         let mut inner_nodes = BTreeSet::new();
         for key in self.immutable.keys() {
             if let Some(bytes) = self.index_node(*key)? {
@@ -262,7 +262,7 @@ impl<'a> OwnRecords<'a> {
             // An unreadable index node below the root counts as missing.
             let index_node = |key| self.index_node(key).ok().flatten();
             if let Some(bytes) = self.index_node(root)?
-                && let Some(tree) = Tree::read(root, &bytes, self.limits, index_node)
+                && let Some(tree) = LocalTree::read(root, &bytes, self.limits, index_node)
             {
                 visit(root, tree);
             }
@@ -293,7 +293,7 @@ impl Holding {
         }
     }
 
-    fn file(root: Key, tree: &Tree, is_present: impl Fn(&Key) -> bool) -> Self {
+    fn file(root: Key, tree: &LocalTree, is_present: impl Fn(&Key) -> bool) -> Self {
         let keys = &tree.keys;
         // Equal chunks share one record. If index nodes are missing, they cannot be recognised.
         let records = match tree.is_complete {

@@ -23,17 +23,17 @@ const MAX_NAME: usize = 200;
 /// Digits of the file's key in the name of a partial file, which tell two files for one target apart.
 const KEY_DIGITS: usize = 16;
 
-/// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is dropped, unless it is
+/// A partial file, `NAME.KEY.partial` in the directory of the target. It stays on disk when it is dropped, unless it is
 /// empty.
 #[derive(Debug)]
-pub(super) struct PartFile {
+pub(super) struct PartialFile {
     file: File,
     path: PathBuf,
     target: PathBuf,
     is_decrypted: bool,
 }
 
-impl PartFile {
+impl PartialFile {
     /// Opens the partial file of an earlier attempt or creates an empty one, and locks it until it is dropped. A file
     /// with decrypted content is readable only by its owner. A file that replaces another is too until it is complete,
     /// and then gets the mode of the other.
@@ -48,12 +48,12 @@ impl PartFile {
             let Some(name) = target.file_name() else {
                 return Err(failed(&target, io::ErrorKind::InvalidFilename.into()));
             };
-            let mut part = match name.len() {
+            let mut partial = match name.len() {
                 0..=MAX_NAME => name.to_owned(),
                 _ => OsString::from("file"),
             };
-            part.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
-            let path = directory_of(&target).join(part);
+            partial.push(format!(".{}.part", &key.to_string()[..KEY_DIGITS]));
+            let path = directory_of(&target).join(partial);
             let file =
                 lock(&path, is_decrypted || target.exists()).map_err(|source| failed(&path, source))?;
             Ok(Self {
@@ -119,7 +119,7 @@ impl PartFile {
 }
 
 /// Removes the file if it is empty.
-impl Drop for PartFile {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if fs::metadata(&self.path).is_ok_and(|metadata| metadata.len() == 0) {
             // If it cannot be removed, the next attempt uses it.
@@ -248,9 +248,9 @@ mod tests {
         names
     }
 
-    async fn write(part: &mut PartFile, content: &[u8]) {
-        part.file().write_all(content).await.unwrap();
-        part.file().flush().await.unwrap();
+    async fn write(partial: &mut PartialFile, content: &[u8]) {
+        partial.file().write_all(content).await.unwrap();
+        partial.file().flush().await.unwrap();
     }
 
     #[tokio::test]
@@ -258,11 +258,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("film");
         fs::write(&target, "old").unwrap();
-        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        write(&mut part, b"new").await;
+        let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
+        write(&mut partial, b"new").await;
         assert_eq!(fs::read(&target).unwrap(), b"old");
         assert_eq!(names(directory.path()), ["film", "film.0707070707070707.part"]);
-        part.finish(3).await.unwrap();
+        partial.finish(3).await.unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"new");
         assert_eq!(names(directory.path()), ["film"]);
     }
@@ -271,20 +271,20 @@ mod tests {
     async fn the_next_attempt_finds_the_partial_file_unless_it_was_empty() {
         let directory = tempfile::tempdir().unwrap();
         let target = directory.path().join("film");
-        let part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(part.earlier(None).await.unwrap().is_none());
-        drop(part);
+        let partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
+        assert!(partial.earlier(None).await.unwrap().is_none());
+        drop(partial);
         assert!(names(directory.path()).is_empty());
 
-        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        write(&mut part, b"half, and too much").await;
-        let error = PartFile::open(&target, &KEY.into()).await.unwrap_err();
+        let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
+        write(&mut partial, b"half, and too much").await;
+        let error = PartialFile::open(&target, &KEY.into()).await.unwrap_err();
         assert!(error.to_string().contains("another command"), "{error}");
-        drop(part);
-        let mut part = PartFile::open(&target, &KEY.into()).await.unwrap();
-        assert!(part.earlier(None).await.unwrap().is_some());
-        write(&mut part, b"half").await;
-        part.finish(4).await.unwrap();
+        drop(partial);
+        let mut partial = PartialFile::open(&target, &KEY.into()).await.unwrap();
+        assert!(partial.earlier(None).await.unwrap().is_some());
+        write(&mut partial, b"half").await;
+        partial.finish(4).await.unwrap();
         assert_eq!(fs::read(&target).unwrap(), b"half");
         assert_eq!(names(directory.path()), ["film"]);
     }
@@ -295,14 +295,14 @@ mod tests {
         let target = directory.path().join("film");
         fs::write(&target, b"yesterday").unwrap();
         let open = async |digit: u8| {
-            let mut part = PartFile::open(&target, &Key::from_bytes([digit; 32]).into())
+            let mut partial = PartialFile::open(&target, &Key::from_bytes([digit; 32]).into())
                 .await
                 .unwrap();
-            write(&mut part, b"half").await;
-            part
+            write(&mut partial, b"half").await;
+            partial
         };
         drop(open(1).await);
-        let other = PartFile::open(&directory.path().join("film.srt"), &KEY.into()).await;
+        let other = PartialFile::open(&directory.path().join("film.srt"), &KEY.into()).await;
         let mut other = other.unwrap();
         write(&mut other, b"half").await;
         drop(other);
@@ -327,11 +327,11 @@ mod tests {
             PathBuf::new(),
         ];
         for target in refused {
-            let error = PartFile::open(&target, &KEY.into()).await.unwrap_err();
+            let error = PartialFile::open(&target, &KEY.into()).await.unwrap_err();
             assert!(matches!(error, GetFileError::Target { .. }), "{error}");
         }
         let long = directory.path().join("n".repeat(250));
-        PartFile::open(&long, &KEY.into())
+        PartialFile::open(&long, &KEY.into())
             .await
             .unwrap()
             .finish(0)

@@ -20,7 +20,7 @@ pub const MAX_PINNED: usize = 4096;
 /// A larger list cannot be valid: the longest takes half of this.
 const MAX_BYTES: u64 = 2 << 20;
 
-const NAME: &str = "kept.json";
+const FILE_NAME: &str = "kept.json";
 const VERSION: u32 = 1;
 
 /// A pinned file.
@@ -57,7 +57,7 @@ pub enum PinError {
     },
     /// The file is not a valid list for this network.
     #[error("{path} is no list of pinned files: {why}; move it away and pin the files again with 'kad-node pin add'", path = .path.display())]
-    Foreign {
+    Invalid {
         /// Path of the list.
         path: PathBuf,
         /// What is wrong with it.
@@ -94,7 +94,7 @@ impl PinnedFiles {
     /// # Errors
     /// [`PinError`], also for a list of another network or version.
     pub fn open(data: &Path, network: NetworkId) -> Result<Self, PinError> {
-        let path = data.join(NAME);
+        let path = data.join(FILE_NAME);
         let files = read(&path, network)?;
         Ok(Self { path, network, files })
     }
@@ -202,34 +202,34 @@ fn read(path: &Path, network: NetworkId) -> Result<Vec<PinnedFile>, PinError> {
         path: path.to_owned(),
         source,
     };
-    let foreign = |why: String| PinError::Foreign {
+    let invalid = |why: String| PinError::Invalid {
         path: path.to_owned(),
         why,
     };
     match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(failed(error)),
-        Ok(metadata) if metadata.len() > MAX_BYTES => return Err(foreign("it is too large".to_owned())),
+        Ok(metadata) if metadata.len() > MAX_BYTES => return Err(invalid("it is too large".to_owned())),
         Ok(_) => {}
     }
     let bytes = fs::read(path).map_err(failed)?;
-    let saved: Saved = serde_json::from_slice(&bytes).map_err(|error| foreign(error.to_string()))?;
+    let saved: Saved = serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
     if saved.version != VERSION {
-        return Err(foreign(format!(
+        return Err(invalid(format!(
             "it has version {}, but this program reads version {VERSION}",
             saved.version
         )));
     }
     if saved.network != network.to_string() {
-        return Err(foreign("it was written for another network".to_owned()));
+        return Err(invalid("it was written for another network".to_owned()));
     }
     if saved.files.len() > MAX_PINNED {
-        return Err(foreign(format!("it has more than {MAX_PINNED} files")));
+        return Err(invalid(format!("it has more than {MAX_PINNED} files")));
     }
     let file = |saved: SavedFile| {
         let key = saved.key.parse();
         Ok(PinnedFile {
-            key: key.map_err(|error: kad_core::ParseIdError| foreign(error.to_string()))?,
+            key: key.map_err(|error: kad_core::ParseIdError| invalid(error.to_string()))?,
             since: UnixTime::from_secs(saved.since),
             is_whole: saved.whole,
         })
@@ -274,7 +274,7 @@ mod tests {
     #[test]
     fn invalid_lists_are_refused_with_the_reason_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(NAME);
+        let path = dir.path().join(FILE_NAME);
         let mut list = PinnedFiles::open(dir.path(), network("test")).unwrap();
         list.add([key(1)], UnixTime::from_secs(7)).unwrap();
         let good = fs::read_to_string(&path).unwrap();
@@ -302,12 +302,12 @@ mod tests {
             is_whole: true,
         });
         let mut list = PinnedFiles {
-            path: dir.path().join(NAME),
+            path: dir.path().join(FILE_NAME),
             network: network("test"),
             files: files.collect(),
         };
         list.save(&list.files).unwrap();
-        assert!(fs::metadata(dir.path().join(NAME)).unwrap().len() < MAX_BYTES);
+        assert!(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len() < MAX_BYTES);
         assert!(matches!(
             list.add([key(1), key(1 << 40)], UnixTime::from_secs(1)),
             Err(PinError::Full)

@@ -10,9 +10,9 @@ use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::chunks::{Chunks, put_with_retries};
+use super::chunks::{ChunkStore, put_with_retries};
 use super::encryption::Cipher;
-use super::tree::{Format, Node as IndexNode, Shape, SizeLimits, TreeBuilder};
+use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::{Code, FileOptions, Files, Plan, Progress, PutFileError, Secret, StoredFile};
 use crate::{PutOptions, Stored};
 
@@ -46,7 +46,7 @@ impl<A: WireAddress> Files<'_, A> {
     }
 }
 
-pub(super) async fn store<C: Chunks>(
+pub(super) async fn store<C: ChunkStore>(
     chunks: &C,
     plan: Plan,
     options: FileOptions,
@@ -177,14 +177,14 @@ impl Job {
         Self::new(Role::Index { level: node.level }, Content::FileIndex, node.bytes)
     }
 
-    async fn store<C: Chunks>(
+    async fn store<C: ChunkStore>(
         self,
         chunks: &C,
         plan: Plan,
         options: PutOptions,
     ) -> Result<(Self, Stored<C::Address>), PutFileError> {
         let key = self.key;
-        let stored = put_with_retries(chunks, self.content, &self.bytes, options, plan.first_pause).await;
+        let stored = put_with_retries(chunks, self.content, &self.bytes, options, plan.retry_delay).await;
         let stored = stored.map_err(|source| match self.role {
             Role::Chunk { index, offset, .. } => PutFileError::Chunk {
                 index,

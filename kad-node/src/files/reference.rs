@@ -8,7 +8,7 @@ use zeroize::Zeroizing;
 use super::encryption::Secret;
 
 /// Separates key and secret. Browsers do not send what follows it, and shells do not interpret it within a word.
-const MARK: char = '#';
+const SEPARATOR: char = '#';
 
 /// The key of a file and, if the file is encrypted, its secret: `KEY` or `KEY#SECRET`, 64 hexadecimal digits each.
 ///
@@ -53,7 +53,7 @@ impl Reference {
         text.push_str(&self.key.to_string());
         if let Some(secret) = &self.secret {
             let digits = Zeroizing::new(Key::from_bytes(*secret.bytes()).to_string());
-            text.push(MARK);
+            text.push(SEPARATOR);
             text.push_str(&digits);
         }
         text
@@ -76,7 +76,7 @@ impl FromStr for Reference {
     type Err = ReferenceError;
 
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
-        let (key, secret) = match text.split_once(MARK) {
+        let (key, secret) = match text.split_once(SEPARATOR) {
             Some((key, secret)) => (key, Some(secret)),
             None => (text, None),
         };

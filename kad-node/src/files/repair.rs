@@ -8,12 +8,12 @@ use kad_core::UnixTime;
 use kad_core::record::{Content, immutable_key};
 
 use super::Repaired;
-use super::chunks::{Chunks, put_with_retries};
-use super::stripe::{Fetcher, Upkeep};
+use super::chunks::{ChunkStore, put_with_retries};
+use super::stripe::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
 use crate::NodeError;
 
-impl<C: Chunks> Fetcher<'_, C> {
+impl<C: ChunkStore> Fetcher<'_, C> {
     /// Whether all records of a stripe are already pinned.
     pub(super) async fn is_pinned(&self, stripe: &Stripe) -> bool {
         for key in stripe.keys() {
@@ -53,10 +53,10 @@ impl<C: Chunks> Fetcher<'_, C> {
     /// Maintains the replicas of a record, if requested. `expires` is when the fetched copy expires.
     pub(super) async fn maintain(&self, content: Content, value: &Bytes, expires: UnixTime) -> Repaired {
         let mut repaired = Repaired::default();
-        let (repair, pin) = match self.upkeep {
+        let (repair, pin) = match self.maintenance {
             None => return repaired,
-            Some(Upkeep::Repair(repair)) => (repair, false),
-            Some(Upkeep::Pin(repair)) => (repair.put(repair.put.pin(true)), true),
+            Some(Maintenance::Repair(repair)) => (repair, false),
+            Some(Maintenance::Pin(repair)) => (repair.put(repair.put.pin(true)), true),
         };
         let _permit = self.permits.acquire().await;
         repaired.checked = 1;
@@ -65,8 +65,8 @@ impl<C: Chunks> Fetcher<'_, C> {
         }
         let maintained = async {
             let wanted = content.replicas().of(repair.copies);
-            if self.chunks.lacks_copies(content, value, wanted).await? {
-                put_with_retries(self.chunks, content, value, repair.put, self.plan.first_pause).await?;
+            if self.chunks.is_under_replicated(content, value, wanted).await? {
+                put_with_retries(self.chunks, content, value, repair.put, self.plan.retry_delay).await?;
                 repaired.stored = 1;
             } else if pin {
                 self.chunks.pin(content, value, repair.put.ttl, expires).await?;

@@ -9,7 +9,7 @@ use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
 use tokio::sync::Semaphore;
 
-use super::chunks::{Chunks, get_with_retries, is_transient};
+use super::chunks::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
 use super::part::PartialContent;
 use super::tree::{Position, Shape, Stripe};
@@ -20,7 +20,7 @@ use crate::{NodeError, Value};
 pub(super) struct Fetcher<'a, C> {
     pub(super) chunks: &'a C,
     pub(super) plan: Plan,
-    pub(super) upkeep: Option<Upkeep>,
+    pub(super) maintenance: Option<Maintenance>,
     /// Limits the operations in flight. It is never closed, and it is fair, so records come in the order of the file.
     pub(super) permits: Semaphore,
     earlier: Option<PartialContent>,
@@ -28,7 +28,7 @@ pub(super) struct Fetcher<'a, C> {
 
 /// What happens to records after they are fetched.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Upkeep {
+pub(super) enum Maintenance {
     /// Records with too few replicas are stored again.
     Repair(Repair),
     /// The same, and all records are pinned.
@@ -54,17 +54,17 @@ struct Shards<'s> {
     totals: FetchedFile,
 }
 
-impl<'a, C: Chunks> Fetcher<'a, C> {
+impl<'a, C: ChunkStore> Fetcher<'a, C> {
     pub(super) fn new(
         chunks: &'a C,
         plan: Plan,
-        upkeep: Option<Upkeep>,
+        maintenance: Option<Maintenance>,
         earlier: Option<PartialContent>,
     ) -> Self {
         Self {
             chunks,
             plan,
-            upkeep,
+            maintenance,
             permits: Semaphore::new(plan.parallel),
             earlier,
         }
@@ -103,7 +103,7 @@ impl<'a, C: Chunks> Fetcher<'a, C> {
             parity: stripe.parity.len() as u64,
             ..FetchedFile::empty()
         };
-        if matches!(self.upkeep, Some(Upkeep::Pin(_))) && self.is_pinned(&stripe).await {
+        if matches!(self.maintenance, Some(Maintenance::Pin(_))) && self.is_pinned(&stripe).await {
             totals.repair.checked = stripe.len() as u64;
             let chunks = Vec::new();
             return Ok(FetchedStripe { chunks, totals });
@@ -131,7 +131,7 @@ impl<'a, C: Chunks> Fetcher<'a, C> {
             let index = offset / shape.chunk;
             return Err(GetFileError::MissingChunk { index, offset, key });
         };
-        if self.upkeep.is_some() {
+        if self.maintenance.is_some() {
             let maintaining = self.maintain_stripe(shape.format, &stripe, data.clone(), totals.expires);
             totals.repair = maintaining.await;
         }
@@ -195,7 +195,7 @@ impl<'a, C: Chunks> Fetcher<'a, C> {
     async fn get(&self, key: Key, retry: bool) -> Result<Option<Value>, NodeError> {
         let _permit = self.permits.acquire().await;
         match retry {
-            true => get_with_retries(self.chunks, key, true, self.plan.first_pause).await,
+            true => get_with_retries(self.chunks, key, true, self.plan.retry_delay).await,
             false => self.chunks.get(key).await,
         }
     }

@@ -9,7 +9,7 @@ use super::tree::{Format, SizeLimits, Step, TreeReader};
 
 /// A file, as far as its index nodes are on this disk.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Tree {
+pub(super) struct LocalTree {
     pub(super) format: Format,
     /// Bytes of its data chunks.
     pub(super) bytes: u64,
@@ -21,7 +21,7 @@ pub(super) struct Tree {
     pub(super) is_complete: bool,
 }
 
-impl Tree {
+impl LocalTree {
     /// Reads the tree below a root, with index nodes from `index`. `None` if `root` is invalid.
     ///
     /// A malicious tree may name one index node at a thousand positions, and that node another, so that five records
@@ -91,8 +91,8 @@ mod tests {
             let root = rest.pop().unwrap();
             nodes.extend(rest.into_iter().map(|node| (node.key, node.bytes)));
             let get = |key: Key| nodes.get(&key).cloned();
-            let tree = Tree::read(root.key, &root.bytes, limits(), get).unwrap();
-            let size = |tree: &Tree| (tree.format, tree.bytes, tree.positions);
+            let tree = LocalTree::read(root.key, &root.bytes, limits(), get).unwrap();
+            let size = |tree: &LocalTree| (tree.format, tree.bytes, tree.positions);
             assert!(tree.is_complete);
             assert_eq!(
                 (shape.children(1, tree.bytes), shape.index_nodes(tree.bytes)),
@@ -105,12 +105,12 @@ mod tests {
                 .for_each(|node| below.extend(children(node, limits())));
             assert!(nodes.keys().all(|key| below.contains(key)) && !below.contains(&root.key));
             if !nodes.is_empty() {
-                let cut = Tree::read(root.key, &root.bytes, limits(), |_| None).unwrap();
+                let cut = LocalTree::read(root.key, &root.bytes, limits(), |_| None).unwrap();
                 assert!(size(&cut) == size(&tree) && cut.keys.len() < tree.keys.len() && !cut.is_complete);
             }
         }
         let none = Bytes::from_static(b"no index");
-        assert_eq!(Tree::read(Key::default(), &none, limits(), |_| None), None);
+        assert_eq!(LocalTree::read(Key::default(), &none, limits(), |_| None), None);
         assert!(children(&none, limits()).is_empty());
     }
 
@@ -127,7 +127,7 @@ mod tests {
             nodes.insert(below, bytes);
         }
         let mut read = 0;
-        let tree = Tree::read(below, &nodes[&below], SizeLimits::of_network(64 * 1024), |key| {
+        let tree = LocalTree::read(below, &nodes[&below], SizeLimits::of_network(64 * 1024), |key| {
             read += 1;
             assert!(read < 100, "an index node is read repeatedly");
             nodes.get(&key).cloned()
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn a_tree_with_one_index_node_at_positions_of_two_sizes_is_incomplete() {
         let shape = limits().shape(Format::default()).unwrap();
-        let fan = shape.most_children(1);
+        let fan = shape.max_children(1);
         let leaf = node(
             Format::default(),
             1,
@@ -153,7 +153,7 @@ mod tests {
         let total = (fan + 1) * shape.chunk;
         let root = node(Format::default(), 2, total, &key.to_bytes().repeat(2));
         let root_key = immutable_key(Content::FileIndex, &root);
-        let tree = Tree::read(root_key, &root, limits(), |_| Some(leaf.clone())).unwrap();
+        let tree = LocalTree::read(root_key, &root, limits(), |_| Some(leaf.clone())).unwrap();
         assert!(!tree.is_complete);
     }
 }

@@ -8,9 +8,9 @@
 use kad_core::Key;
 use kad_net::WireAddress;
 
-use super::chunks::Chunks;
+use super::chunks::ChunkStore;
 use super::download::{Download, Root};
-use super::stripe::{Fetcher, Upkeep};
+use super::stripe::{Fetcher, Maintenance};
 use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress};
 
 impl<A: WireAddress> Files<'_, A> {
@@ -37,8 +37,8 @@ impl<A: WireAddress> Files<'_, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
-        let upkeep = Upkeep::Pin(options.repair.unwrap_or_default());
-        maintain(self.node, plan, key, options, upkeep, progress).await
+        let maintenance = Maintenance::Pin(options.repair.unwrap_or_default());
+        maintain(self.node, plan, key, options, maintenance, progress).await
     }
 
     /// Restores missing replicas of a file, as [`get`](Self::get) does with [`FetchOptions::repair`] or its
@@ -57,23 +57,23 @@ impl<A: WireAddress> Files<'_, A> {
         progress: impl FnMut(Progress) + Send,
     ) -> Result<FetchedFile, GetFileError> {
         let plan = self.plan(options.parallel);
-        let upkeep = Upkeep::Repair(options.repair.unwrap_or_default());
-        maintain(self.node, plan, key, options, upkeep, progress).await
+        let maintenance = Maintenance::Repair(options.repair.unwrap_or_default());
+        maintain(self.node, plan, key, options, maintenance, progress).await
     }
 }
 
 pub(super) async fn maintain(
-    chunks: &impl Chunks,
+    chunks: &impl ChunkStore,
     plan: Plan,
     key: Key,
     options: FetchOptions,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<FetchedFile, GetFileError> {
     let root = Root::fetch(chunks, plan, key).await?;
     let total = root.total();
     options.check_size(total)?;
-    let fetcher = Fetcher::new(chunks, plan, Some(upkeep), None);
+    let fetcher = Fetcher::new(chunks, plan, Some(maintenance), None);
     let mut download = Download::start(&fetcher, root).await;
     while download.next().await?.is_some() {
         let done = download.totals;

@@ -34,7 +34,7 @@ fn plan(parallel: usize) -> Plan {
     Plan {
         limits: limits(CHUNK, 3),
         parallel,
-        first_pause: Duration::ZERO,
+        retry_delay: Duration::ZERO,
     }
 }
 
@@ -264,20 +264,20 @@ async fn the_root_is_not_stored_if_a_chunk_could_not_be_stored() {
 async fn malformed_trees_are_refused_with_the_reason() {
     let bytes = contents(20 * CHUNK);
     let chunk = chunk_key(&bytes, 4);
-    let spoilt = async |key: Option<Key>, content: Content, to: &[u8]| {
+    let corrupt = async |key: Option<Key>, content: Content, to: &[u8]| {
         let map = Map::default();
         let root = store(&map, &bytes).await.unwrap().key;
         map.replace(key.unwrap_or(root), content, to.to_vec());
         fetch(&map, root).await.0.unwrap_err().to_string()
     };
-    let error = spoilt(Some(chunk), Content::PLAIN, b"short").await;
+    let error = corrupt(Some(chunk), Content::PLAIN, b"short").await;
     assert!(error.contains("should be 8 bytes, but is 5 bytes"), "{error}");
-    let error = spoilt(Some(chunk), Content::FileIndex, b"12345678").await;
+    let error = corrupt(Some(chunk), Content::FileIndex, b"12345678").await;
     assert!(
         error.contains("chunk 4 (at byte 32") && error.ends_with("is an index"),
         "{error}"
     );
-    let error = spoilt(None, Content::FileIndex, b"12345678").await;
+    let error = corrupt(None, Content::FileIndex, b"12345678").await;
     assert!(error.ends_with("an index node cannot have 8 bytes"), "{error}");
 
     // The first index node below the root of 20 chunks has level 2 and contains nine of them.
@@ -288,7 +288,7 @@ async fn malformed_trees_are_refused_with_the_reason() {
         let key: [u8; 32] = values[&root].1[14..46].try_into().unwrap();
         Key::from_bytes(key)
     };
-    let error = spoilt(Some(first), Content::PLAIN, b"data").await;
+    let error = corrupt(Some(first), Content::PLAIN, b"data").await;
     assert!(
         error.ends_with("should be an index node of level 2, but is data"),
         "{error}"

@@ -45,7 +45,7 @@ pub(super) mod shape;
 
 use kad_core::ID_BYTES;
 
-pub(super) use self::builder::{Node, TreeBuilder};
+pub(super) use self::builder::{IndexNode, TreeBuilder};
 use self::index::Index;
 pub(super) use self::reader::{Position, Step, Stripe, TreeReader};
 pub(super) use self::shape::{Format, Shape, SizeLimits};
@@ -57,10 +57,10 @@ pub const MAX_CHUNK: u64 = 60 * 1024;
 pub const MAX_LEVEL: u8 = 4;
 
 /// The most children of an index node, 1919: the keys that fit into [`MAX_CHUNK`] bytes after the header.
-pub const MAX_CHILDREN: u64 = (MAX_CHUNK - HEADER as u64) / ID_BYTES as u64;
+pub const MAX_CHILDREN: u64 = (MAX_CHUNK - HEADER_BYTES as u64) / ID_BYTES as u64;
 
 /// Bytes of an index node before its keys, or before the commitment if there is one.
-const HEADER: usize = 14;
+const HEADER_BYTES: usize = 14;
 
 /// The keys of the index nodes that an index node lists; none at level 1 or if it is invalid.
 pub(super) fn children(index: &bytes::Bytes, limits: SizeLimits) -> Vec<kad_core::Key> {
@@ -96,13 +96,13 @@ pub enum IndexError {
     },
     /// The encryption scheme is unknown.
     #[error("encryption scheme {0} is not supported")]
-    Seal(u8),
+    Encryption(u8),
     /// The replica class is unknown.
     #[error("replica class {0} is not supported")]
     Replicas(u8),
     /// The largest value of the network is too small for an index node, a stripe or an encrypted chunk of this format.
     #[error("the largest value of this network is too small for its erasure code or encryption")]
-    NoRoom,
+    TinyValues,
     /// It has another format than the root.
     #[error("its format differs from that of the root")]
     OtherFormat,

@@ -30,7 +30,7 @@ const CACHE_DURATION: Duration = Duration::from_secs(60);
 const MAX_PEER_RECORDS: usize = 256;
 
 /// Timeout for dialling a peer in the local network.
-const NEAR: Duration = Duration::from_secs(1);
+const LOCAL_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the peer record of a connected peer is read while there is no path to it: a dozen times until the
 /// connection fails.
@@ -103,9 +103,9 @@ impl From<&Provider> for Destination {
 pub(crate) struct Applications {
     transport: Arc<QuicTransport>,
     neighbour_addresses: NeighbourAddresses,
-    peer_records: Mutex<PeerRecords>,
+    peer_records: Mutex<PeerRecordCache>,
     /// Peers whose records are refreshed when the path is lost; limited by the connections of the transport.
-    followed: Mutex<BTreeSet<NodeId>>,
+    monitored: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Applications {
@@ -114,20 +114,20 @@ impl Applications {
             transport,
             neighbour_addresses,
             peer_records: Mutex::default(),
-            followed: Mutex::default(),
+            monitored: Mutex::default(),
         }
     }
 
-    fn peer_records(&self) -> MutexGuard<'_, PeerRecords> {
+    fn peer_records(&self) -> MutexGuard<'_, PeerRecordCache> {
         // Nothing panics while it is locked.
         self.peer_records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn followed(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn monitored(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.monitored.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn hints(&self, peer: &NodeId, found: &Found) -> AddressHints {
+    fn hints(&self, peer: &NodeId, found: &KnownAddresses) -> AddressHints {
         AddressHints {
             heard: (self.neighbour_addresses)(peer),
             hosts: found.hosts.clone(),
@@ -138,7 +138,7 @@ impl Applications {
     async fn connect(
         &self,
         to: NodeId,
-        found: &Found,
+        found: &KnownAddresses,
         protocol: Protocol,
     ) -> Result<Connection, quic::ConnectError> {
         let hints = self.hints(&to, found);
@@ -151,30 +151,30 @@ impl Applications {
     /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first, as firewalls
     /// evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
-        if let Some(near) = QuicAddress::new(&(self.neighbour_addresses)(id)) {
+        if let Some(local) = QuicAddress::new(&(self.neighbour_addresses)(id)) {
             // A failure does not matter: the peer is also looked up.
-            let _ = timeout(NEAR, self.transport.identify(&near)).await;
+            let _ = timeout(LOCAL_DIAL_TIMEOUT, self.transport.identify(&local)).await;
         }
     }
 }
 
 /// Recently read peer records.
 #[derive(Debug, Default)]
-struct PeerRecords(BTreeMap<NodeId, (Instant, Found)>);
+struct PeerRecordCache(BTreeMap<NodeId, (Instant, KnownAddresses)>);
 
 /// A peer record completed with other known addresses, and the IP addresses at which other nodes know the peer.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Found {
+struct KnownAddresses {
     peer_record: PeerRecord<QuicAddress>,
     hosts: Vec<IpAddr>,
 }
 
-impl Found {
+impl KnownAddresses {
     /// For a peer that has just answered, before its record is read.
     fn at(contact: Contact<QuicAddress>) -> Self {
         Self {
             hosts: hosts(Some(&contact)),
-            peer_record: completed(PeerRecord::default(), Some(contact), &[]),
+            peer_record: with_known_addresses(PeerRecord::default(), Some(contact), &[]),
         }
     }
 }
@@ -185,8 +185,8 @@ fn hosts(contact: Option<&Contact<QuicAddress>>) -> Vec<IpAddr> {
     sockets.map(SocketAddr::ip).collect()
 }
 
-impl PeerRecords {
-    fn get(&self, id: &NodeId, now: Instant) -> Option<Found> {
+impl PeerRecordCache {
+    fn get(&self, id: &NodeId, now: Instant) -> Option<KnownAddresses> {
         let (read, found) = self.0.get(id)?;
         (now.saturating_duration_since(*read) < CACHE_DURATION).then(|| found.clone())
     }
@@ -195,7 +195,7 @@ impl PeerRecords {
         self.0.remove(id);
     }
 
-    fn insert(&mut self, id: NodeId, now: Instant, found: Found) {
+    fn insert(&mut self, id: NodeId, now: Instant, found: KnownAddresses) {
         if self.0.len() >= MAX_PEER_RECORDS
             && !self.0.contains_key(&id)
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (read, _))| *read)
@@ -237,28 +237,28 @@ impl Node<QuicAddress> {
                 Err(quic::ConnectError::Unreachable { reason }) => {
                     tracing::debug!(%peer, reason, "the cached peer record does not help; reading it again");
                 }
-                reached => return Ok(self.follow(applications, reached?)),
+                result => return Ok(self.monitor(applications, result?)),
             }
         }
         applications.peer_records().remove(&peer);
-        let mut looking_up = std::pin::pin!(self.resolve(applications, peer));
-        let answers = std::pin::pin!(self.answers_at(peer, address));
-        let found = match select(answers, &mut looking_up).await {
+        let mut lookup = std::pin::pin!(self.resolve(applications, peer));
+        let ping = std::pin::pin!(self.ping_first_address(peer, address));
+        let found = match select(ping, &mut lookup).await {
             Either::Left((Some(contact), _)) => {
-                let found = Found::at(contact);
+                let found = KnownAddresses::at(contact);
                 match applications.connect(peer, &found, protocol.clone()).await {
                     Err(quic::ConnectError::Unreachable { reason }) => {
                         tracing::debug!(%peer, reason, "the peer answers, but a connection to this address fails");
                     }
-                    reached => return Ok(self.follow(applications, reached?)),
+                    result => return Ok(self.monitor(applications, result?)),
                 }
-                looking_up.await?
+                lookup.await?
             }
-            Either::Left((None, _)) => looking_up.await?,
+            Either::Left((None, _)) => lookup.await?,
             Either::Right((Ok(found), _)) => found,
             // The lookup failed, but the peer may still answer at its announced address.
-            Either::Right((Err(error), answers)) => match timeout(NEAR, answers).await {
-                Ok(Some(contact)) => Found::at(contact),
+            Either::Right((Err(error), ping)) => match timeout(LOCAL_DIAL_TIMEOUT, ping).await {
+                Ok(Some(contact)) => KnownAddresses::at(contact),
                 _ => return Err(error),
             },
         };
@@ -267,14 +267,14 @@ impl Node<QuicAddress> {
             // Do not cache addresses that do not work.
             applications.peer_records().remove(&peer);
         }
-        Ok(self.follow(applications, connection?))
+        Ok(self.monitor(applications, connection?))
     }
 
     /// Reads the peer record of a connected peer again while there is no path to it.
-    fn follow(&self, applications: &Applications, connection: Connection) -> Connection {
+    fn monitor(&self, applications: &Applications, connection: Connection) -> Connection {
         let peer = connection.peer();
-        if applications.followed().insert(peer) {
-            tokio::spawn(follow(Arc::downgrade(&self.inner), peer, connection.path()));
+        if applications.monitored().insert(peer) {
+            tokio::spawn(monitor(Arc::downgrade(&self.inner), peer, connection.path()));
         }
         connection
     }
@@ -308,7 +308,11 @@ impl Node<QuicAddress> {
 
     /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
     /// the peer to the contacts, often long before the lookup ends.
-    async fn answers_at(&self, id: NodeId, address: Option<QuicAddress>) -> Option<Contact<QuicAddress>> {
+    async fn ping_first_address(
+        &self,
+        id: NodeId,
+        address: Option<QuicAddress>,
+    ) -> Option<Contact<QuicAddress>> {
         let contact = match address {
             Some(address) => Contact::new(id, address),
             None => self.first_contact(id).await?,
@@ -320,7 +324,7 @@ impl Node<QuicAddress> {
     /// Waits until the routing table has a contact with this id.
     async fn first_contact(&self, id: NodeId) -> Option<Contact<QuicAddress>> {
         let mut events = self.events();
-        let known = self.look(move |machine| {
+        let known = self.inspect(move |machine| {
             let known = machine.table().get(id).filter(|entry| entry.failures == 0);
             known.map(|entry| entry.contact.clone())
         });
@@ -337,12 +341,16 @@ impl Node<QuicAddress> {
     }
 
     /// The addresses of a peer, from the cache or from a lookup.
-    async fn resolve(&self, applications: &Applications, peer: NodeId) -> Result<Found, ConnectError> {
+    async fn resolve(
+        &self,
+        applications: &Applications,
+        peer: NodeId,
+    ) -> Result<KnownAddresses, ConnectError> {
         if let Some(known) = applications.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
         let (found, ()) = tokio::join!(
-            self.look_for(applications, peer),
+            self.look_up(applications, peer),
             applications.dial_neighbour(&peer)
         );
         let found = found?;
@@ -353,7 +361,7 @@ impl Node<QuicAddress> {
     }
 
     /// Combines the peer record, the contact found by the lookup, and the mDNS addresses.
-    async fn look_for(&self, applications: &Applications, id: NodeId) -> Result<Found, ConnectError> {
+    async fn look_up(&self, applications: &Applications, id: NodeId) -> Result<KnownAddresses, ConnectError> {
         let local = (applications.neighbour_addresses)(&id);
         let located = self.inner.engine.ask(Command::Locate { id }).await;
         let (contact, record) = match located {
@@ -366,21 +374,21 @@ impl Node<QuicAddress> {
         };
         // This node's own store may have a record that has been denied since.
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
-        let written = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
-        let has_stopped = written.as_ref().is_some_and(PeerRecord::is_nowhere);
+        let published = record.and_then(|record| PeerRecord::of(&record, self.inner.scope));
+        let has_stopped = published.as_ref().is_some_and(PeerRecord::is_nowhere);
         let hosts = hosts(contact.as_ref());
-        let peer_record = completed(written.unwrap_or_default(), contact, &local);
+        let peer_record = with_known_addresses(published.unwrap_or_default(), contact, &local);
         match (peer_record.is_nowhere(), has_stopped) {
             (true, true) => Err(ConnectError::Stopped { id }),
             (true, false) => Err(ConnectError::NotFound { id }),
-            _ => Ok(Found { peer_record, hosts }),
+            _ => Ok(KnownAddresses { peer_record, hosts }),
         }
     }
 }
 
 /// Reads the peer record again whenever the path to the peer is lost, until the transport drops the peer: after being
 /// offline, a peer uses other relays.
-async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::Receiver<PathReport>) {
+async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::Receiver<PathReport>) {
     // `wait_for` also accepts the last value of a closed channel, so check for that.
     while path.wait_for(|path| path.kind.is_none()).await.is_ok() && path.has_changed().is_ok() {
         let Some(inner) = node.upgrade() else { return };
@@ -402,12 +410,12 @@ async fn follow(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::R
     if let Some(node) = node.upgrade()
         && let Some(applications) = &node.transport.applications
     {
-        applications.followed().remove(&peer);
+        applications.monitored().remove(&peer);
     }
 }
 
 /// Adds the address at which the peer has answered and its mDNS addresses to its peer record.
-fn completed(
+fn with_known_addresses(
     mut peer_record: PeerRecord<QuicAddress>,
     contact: Option<Contact<QuicAddress>>,
     local: &[SocketAddr],
@@ -437,7 +445,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_that_answers_before_its_lookup_ends_is_followed_too() {
+    async fn a_peer_that_answers_before_its_lookup_ends_is_monitored_too() {
         let builder = || Node::builder().listen(SocketAddr::from(([127, 0, 0, 1], 0)));
         let (contact, peer) = (builder().spawn().await.unwrap(), builder().spawn().await.unwrap());
         let node = builder().bootstrap(contact.local().address.sockets()[0]);
@@ -448,13 +456,13 @@ mod tests {
         let protocol = Protocol::new("test/1").unwrap();
         let _listener = peer.listen(protocol.clone()).unwrap();
         let _connection = node.connect(peer.local().clone(), protocol).await.unwrap();
-        assert!(node.applications().unwrap().followed().contains(&peer.id()));
+        assert!(node.applications().unwrap().monitored().contains(&peer.id()));
     }
 
     #[test]
     fn peer_records_are_cached_for_a_minute_and_up_to_a_limit() {
-        let (mut peer_records, begin) = (PeerRecords::default(), Instant::now());
-        peer_records.insert(id(1), begin, Found::default());
+        let (mut peer_records, begin) = (PeerRecordCache::default(), Instant::now());
+        peer_records.insert(id(1), begin, KnownAddresses::default());
         assert!(
             peer_records
                 .get(&id(1), begin + Duration::from_secs(59))
@@ -466,7 +474,11 @@ mod tests {
             let mut secret = [high; 32];
             secret[0] = low;
             let id = kad_core::Keypair::from_secret(&secret).node_id();
-            peer_records.insert(id, begin + Duration::from_millis(n.into()), Found::default());
+            peer_records.insert(
+                id,
+                begin + Duration::from_millis(n.into()),
+                KnownAddresses::default(),
+            );
         }
         assert_eq!(peer_records.0.len(), MAX_PEER_RECORDS);
         assert!(
@@ -478,18 +490,18 @@ mod tests {
     #[test]
     fn a_peer_record_is_completed_with_verified_and_mdns_addresses() {
         let contact: QuicAddress = "8.8.8.8:4001".parse().unwrap();
-        let near: SocketAddr = "192.168.1.7:4001".parse().unwrap();
-        let written = PeerRecord {
+        let local: SocketAddr = "192.168.1.7:4001".parse().unwrap();
+        let published = PeerRecord {
             candidates: vec![Candidate {
                 address: "8.8.8.8:4001".parse().unwrap(),
                 kind: CandidateKind::Observed,
             }],
             ..PeerRecord::default()
         };
-        let peer_record = completed(
-            written.clone(),
+        let peer_record = with_known_addresses(
+            published.clone(),
             Some(Contact::new(id(1), contact.clone())),
-            &[near],
+            &[local],
         );
         let candidates: Vec<_> = (peer_record.candidates.iter())
             .map(|candidate| (candidate.kind, candidate.address.to_string()))
@@ -502,8 +514,9 @@ mod tests {
             ]
         );
         assert!(peer_record.is_server);
-        assert_eq!(completed(written.clone(), None, &[]), written);
-        let only_contact = completed(PeerRecord::default(), Some(Contact::new(id(1), contact)), &[]);
+        assert_eq!(with_known_addresses(published.clone(), None, &[]), published);
+        let only_contact =
+            with_known_addresses(PeerRecord::default(), Some(Contact::new(id(1), contact)), &[]);
         assert_eq!(only_contact.candidates[0].kind, CandidateKind::Verified);
     }
 }

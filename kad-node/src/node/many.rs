@@ -15,7 +15,7 @@ use kad_core::record::{Content, immutable_key};
 use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
 use kad_net::WireAddress;
 
-use self::bulks::bulks;
+use self::bulks::batches;
 use super::records::Announcer;
 use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
@@ -23,10 +23,10 @@ use crate::NodeError;
 use crate::clock::unix_now;
 
 /// Records that a call holds in memory at once. Small ones take about 8 MiB with their keys and signatures.
-const MAX_HELD: usize = 16_384;
+const MAX_BUFFERED: usize = 16_384;
 
 /// Bytes of records that a call holds in memory at once: 500 of the largest values. Exceeded by at most one record.
-const MAX_HELD_BYTES: usize = 32 << 20;
+const MAX_BUFFERED_BYTES: usize = 32 << 20;
 
 /// Regions that are stored in parallel. Each has up to 2 k STOREs in flight.
 const PARALLEL_REGIONS: usize = 4;
@@ -208,8 +208,8 @@ impl<A: WireAddress> Node<A> {
         let mut reporter = Reporter::new(done);
         loop {
             let (mut buffered, mut bytes) = (Vec::new(), 0);
-            while buffered.len() < MAX_HELD
-                && bytes < MAX_HELD_BYTES
+            while buffered.len() < MAX_BUFFERED
+                && bytes < MAX_BUFFERED_BYTES
                 && let Some((position, (key, record))) = records.next()
             {
                 let record = record.map_err(NodeError::from);
@@ -239,8 +239,8 @@ impl<A: WireAddress> Node<A> {
         options: PutOptions,
         reporter: &mut Reporter<impl FnMut(KeyOutcome<Stored<A>>) + Send>,
     ) -> Result<Vec<Numbered>, NodeError> {
-        let bits = self.look(|machine| machine.region_of(Key::default()).len());
-        let mut queries = stream::iter(bulks(records, bits.await?))
+        let bits = self.inspect(|machine| machine.region_of(Key::default()).len());
+        let mut queries = stream::iter(batches(records, bits.await?))
             .map(|batch| async move {
                 let records = batch.iter().map(|(_, record)| record.clone()).collect();
                 let pin = options.pin;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use kad_core::record::{mutable_key, precedence};
 use kad_core::{Key, Keypair, Kind, MutableVersion, NodeId, PublicKey, QueryError, QueryStats, Read, Record};
 
-use super::{Mutable, Node, PutOptions, Seen, Stored};
+use super::{Mutable, Node, PutOptions, Stored, VersionCache};
 use crate::clock::unix_now;
 use crate::{NodeError, Refusal};
 
@@ -25,7 +25,7 @@ pub struct MutableOptions {
 }
 
 /// Result of a read.
-pub(super) struct Newest {
+pub(super) struct NewestVersion {
     /// The newest version that a quorum or this node has, which may be a tombstone. If it has expired, there is no
     /// value, and older versions do not count.
     pub(super) record: Option<Record>,
@@ -174,7 +174,7 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 
     /// The newest version that this node or `quorum` holders have (all holders, if there are fewer).
-    pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<Newest, NodeError> {
+    pub(super) async fn newest(&self, key: Key, quorum: usize) -> Result<NewestVersion, NodeError> {
         let (found, effort) = self.find(key, Kind::Mutable, Read::Quorum(quorum)).await?;
         let (holders, found) = (found.holders.len(), found.records.into_iter().next());
         let record = self.remember(key, found.clone());
@@ -182,7 +182,7 @@ impl<A: kad_net::WireAddress> Node<A> {
         let record = record.filter(|record| self.inner.policy.admit(record).is_ok());
         if let Some(newest) = record.as_ref().filter(|newest| newest.expiry() > unix_now())
             && found.is_none_or(|found| is_older(&found, newest))
-            && self.seen().wants_repair(key, Instant::now())
+            && self.version_cache().try_start_repair(key, Instant::now())
         {
             // The holders lack the newest version. The read does not wait for the repair.
             let (node, newest) = (self.clone(), newest.clone());
@@ -191,7 +191,7 @@ impl<A: kad_net::WireAddress> Node<A> {
                 tracing::debug!(%key, repaired = repair.is_ok(), "holders had an older version than this node");
             });
         }
-        Ok(Newest {
+        Ok(NewestVersion {
             record,
             holders,
             effort,
@@ -201,16 +201,16 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// Remembers this version, and returns the newest one remembered.
     fn remember(&self, key: Key, found: Option<Record>) -> Option<Record> {
         let max_lifetime = self.inner.rules.max_lifetime;
-        self.seen().newest(key, found, max_lifetime, unix_now())
+        self.version_cache().newest(key, found, max_lifetime, unix_now())
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        // `Seen` stays consistent if another thread panics.
+    fn version_cache(&self) -> MutexGuard<'_, VersionCache> {
+        // `VersionCache` stays consistent if another thread panics.
         self.inner.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Newest {
+impl NewestVersion {
     /// The version, unless it is a tombstone or has expired.
     pub(super) fn version(&self) -> Option<Mutable> {
         let record = self.record.as_ref()?;

@@ -13,7 +13,7 @@ use crate::engine::driver::DriverCommand;
 use crate::error::NodeError;
 
 /// Timeout for asking a node whether it accepts records, which it may have to find out from its disk.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+const STORE_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a request of [`Node::proxy_request`] has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -74,8 +74,8 @@ impl<A: WireAddress> Node<A> {
     /// [`NodeError::Peer`] if it does not answer.
     pub async fn refuses_records(&self, contact: Contact<A>) -> Result<Option<Rejection>, NodeError> {
         let request = Request::Store { entries: Vec::new() };
-        let answer = (timeout(OFFER_TIMEOUT, self.send(&contact, &request, &|_| ())).await)
-            .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", OFFER_TIMEOUT.as_secs())))?
+        let answer = (timeout(STORE_PROBE_TIMEOUT, self.send(&contact, &request, &|_| ())).await)
+            .map_err(|_| NodeError::Peer(format!("no answer in {} seconds", STORE_PROBE_TIMEOUT.as_secs())))?
             .map_err(|error| NodeError::Peer(error.reason))?;
         let codec = self.codec();
         match codec.decode_response::<A>(unix_now(), answer.frame, &request) {

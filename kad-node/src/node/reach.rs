@@ -10,20 +10,20 @@ use tokio::time::timeout;
 use super::Node;
 
 /// Contacts that are asked for the address of this node: two honest ones outvote a malicious one.
-const ASKED: usize = 3;
+const OBSERVERS: usize = 3;
 
 /// Timeout for their answers.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<A: kad_net::WireAddress> Node<A> {
     /// The addresses that most of the asked contacts see, and the listening addresses except loopback and wildcard
     /// ones. `None` if there are none.
-    pub(super) async fn reachable_at(&self) -> Option<A> {
+    pub(super) async fn external_address(&self) -> Option<A> {
         let contacts = self.contacts().await.unwrap_or_default();
         // Choose them from the whole table, so that no single region of the id space decides.
-        let step = contacts.len().div_ceil(ASKED).max(1);
+        let step = contacts.len().div_ceil(OBSERVERS).max(1);
         let asked = contacts.into_iter().step_by(step);
-        let pongs = join_all(asked.map(|(_, contact)| timeout(PATIENCE, self.ping(contact)))).await;
+        let pongs = join_all(asked.map(|(_, contact)| timeout(PING_TIMEOUT, self.ping(contact)))).await;
         let count = pongs.len();
         let answers: Vec<A> = pongs
             .into_iter()
@@ -31,7 +31,7 @@ impl<A: kad_net::WireAddress> Node<A> {
             .flatten()
             .map(|pong| pong.observed)
             .collect();
-        let mut sockets = agreed(&answers, count);
+        let mut sockets = majority_addresses(&answers, count);
         let listening = self.inner.local.address.sockets().iter();
         for socket in listening.filter(|socket| !socket.ip().is_loopback() && !socket.ip().is_unspecified()) {
             if !sockets.contains(socket) {
@@ -45,15 +45,15 @@ impl<A: kad_net::WireAddress> Node<A> {
 
 /// The addresses that a majority of the answers contains. At least two must agree if several contacts were asked:
 /// otherwise a single malicious node would decide when the others do not answer.
-fn agreed<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
+fn majority_addresses<A: kad_net::WireAddress>(answers: &[A], asked: usize) -> Vec<SocketAddr> {
     let enough = 2.min(asked);
     let mut votes: BTreeMap<SocketAddr, usize> = BTreeMap::new();
-    for socket in answers.iter().flat_map(|seen| seen.sockets()) {
+    for socket in answers.iter().flat_map(|address| address.sockets()) {
         *votes.entry(*socket).or_default() += 1;
     }
-    let is_agreed = |&(_, count): &(SocketAddr, usize)| count >= enough && 2 * count > answers.len();
-    let agreed = votes.into_iter().filter(is_agreed);
-    agreed.map(|(socket, _)| socket).collect()
+    let has_majority = |&(_, count): &(SocketAddr, usize)| count >= enough && 2 * count > answers.len();
+    let majority = votes.into_iter().filter(has_majority);
+    majority.map(|(socket, _)| socket).collect()
 }
 
 #[cfg(test)]
@@ -67,13 +67,17 @@ mod tests {
     #[test]
     fn a_single_answer_decides_only_if_one_contact_was_asked() {
         let (truth, lie) = (address(1), address(2));
-        assert_eq!(agreed(&[lie], 3), [], "the others did not answer");
-        assert_eq!(agreed(&[lie], 2), []);
-        assert_eq!(agreed(&[truth, lie], 3), []);
-        assert_eq!(agreed(&[truth, lie, truth], 3), [truth]);
-        assert_eq!(agreed(&[truth, truth], 3), [truth]);
-        assert_eq!(agreed(&[truth], 1), [truth], "there is no other contact");
-        assert_eq!(agreed::<SocketAddr>(&[], 0), []);
+        assert_eq!(majority_addresses(&[lie], 3), [], "the others did not answer");
+        assert_eq!(majority_addresses(&[lie], 2), []);
+        assert_eq!(majority_addresses(&[truth, lie], 3), []);
+        assert_eq!(majority_addresses(&[truth, lie, truth], 3), [truth]);
+        assert_eq!(majority_addresses(&[truth, truth], 3), [truth]);
+        assert_eq!(
+            majority_addresses(&[truth], 1),
+            [truth],
+            "there is no other contact"
+        );
+        assert_eq!(majority_addresses::<SocketAddr>(&[], 0), []);
     }
 
     #[test]
@@ -83,7 +87,7 @@ mod tests {
             kad_net::quic::QuicAddress::new(&addresses).unwrap()
         };
         let answers = [several(&[1, 2]), several(&[1, 3]), several(&[1, 3])];
-        assert_eq!(agreed(&answers, 3), [address(1), address(3)]);
-        assert_eq!(agreed(&answers[..2], 3), [address(1)]);
+        assert_eq!(majority_addresses(&answers, 3), [address(1), address(3)]);
+        assert_eq!(majority_addresses(&answers[..2], 3), [address(1)]);
     }
 }

@@ -11,17 +11,17 @@ use kad_core::record::precedence;
 use kad_core::{Duration, Key, Record, UnixTime};
 
 /// Mutable records of which a node remembers the newest version. The least recently used one is dropped first.
-const MAX_SEEN: usize = 1024;
+const MAX_CACHED_VERSIONS: usize = 1024;
 
 /// Total size of these versions: 4 MiB are sixty of the largest. The least recently used one is dropped first.
-const MAX_SEEN_BYTES: usize = 4 << 20;
+const MAX_CACHED_BYTES: usize = 4 << 20;
 
 /// Minimum interval between repairs of one record.
-const REPAIR_EVERY: Duration = Duration::from_secs(60);
+const MIN_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A cache of the newest versions.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct VersionCache {
     records: HashMap<Key, Entry>,
     bytes: usize,
     /// Counts uses, to find the least recently used record.
@@ -36,7 +36,7 @@ struct Entry {
     repaired: Option<Instant>,
 }
 
-impl Seen {
+impl VersionCache {
     /// Remembers and returns the newer one of the version found and the one remembered. It may have expired.
     pub(crate) fn newest(
         &mut self,
@@ -61,15 +61,17 @@ impl Seen {
     }
 
     /// Whether the newest version may be stored again now. The limit matters if holders refuse it at each read.
-    pub(crate) fn wants_repair(&mut self, key: Key, now: Instant) -> bool {
+    pub(crate) fn try_start_repair(&mut self, key: Key, now: Instant) -> bool {
         let Some(entry) = self.records.get_mut(&key) else {
             return false;
         };
-        let wants = entry.repaired.is_none_or(|last| now >= last + REPAIR_EVERY);
-        if wants {
+        let is_due = entry
+            .repaired
+            .is_none_or(|last| now >= last + MIN_REPAIR_INTERVAL);
+        if is_due {
             entry.repaired = Some(now);
         }
-        wants
+        is_due
     }
 
     fn insert(&mut self, key: Key, record: Record, repaired: Option<Instant>) {
@@ -81,7 +83,7 @@ impl Seen {
             repaired,
         };
         self.records.insert(key, entry);
-        while self.records.len() > MAX_SEEN || self.bytes > MAX_SEEN_BYTES {
+        while self.records.len() > MAX_CACHED_VERSIONS || self.bytes > MAX_CACHED_BYTES {
             let oldest = self.records.iter().min_by_key(|(_, entry)| entry.used);
             let Some(oldest) = oldest.map(|(&key, _)| key) else {
                 return;
@@ -129,65 +131,69 @@ mod tests {
 
     #[test]
     fn an_older_version_is_ignored_until_it_must_have_expired() {
-        let (mut seen, old, new) = (Seen::default(), version(b"a", 1, 10), version(b"a", 2, 10));
+        let (mut cache, old, new) = (
+            VersionCache::default(),
+            version(b"a", 1, 10),
+            version(b"a", 2, 10),
+        );
         let key = old.key();
-        assert_eq!(seq(seen.newest(key, None, week(), NOW)), None);
-        assert_eq!(seq(seen.newest(key, Some(old.clone()), week(), NOW)), Some(1));
-        assert_eq!(seq(seen.newest(key, Some(new), week(), NOW)), Some(2));
+        assert_eq!(seq(cache.newest(key, None, week(), NOW)), None);
+        assert_eq!(seq(cache.newest(key, Some(old.clone()), week(), NOW)), Some(1));
+        assert_eq!(seq(cache.newest(key, Some(new), week(), NOW)), Some(2));
         let last = NOW + week() - Duration::from_secs(1);
         for now in [NOW, NOW + 2 * HOUR, last] {
-            assert_eq!(seq(seen.newest(key, Some(old.clone()), week(), now)), Some(2));
-            assert_eq!(seq(seen.newest(key, None, week(), now)), Some(2));
+            assert_eq!(seq(cache.newest(key, Some(old.clone()), week(), now)), Some(2));
+            assert_eq!(seq(cache.newest(key, None, week(), now)), Some(2));
         }
-        assert_eq!(seq(seen.newest(key, Some(old), week(), NOW + week())), Some(1));
+        assert_eq!(seq(cache.newest(key, Some(old), week(), NOW + week())), Some(1));
     }
 
     #[test]
     fn a_record_is_repaired_at_most_once_a_minute() {
-        let (mut seen, record) = (Seen::default(), version(b"a", 2, 10));
+        let (mut cache, record) = (VersionCache::default(), version(b"a", 2, 10));
         let (key, begin) = (record.key(), Instant::now());
-        assert!(!seen.wants_repair(key, begin), "the record is unknown");
-        seen.newest(key, Some(record), week(), NOW);
-        assert!(seen.wants_repair(key, begin));
-        seen.newest(key, Some(version(b"a", 1, 10)), week(), NOW);
+        assert!(!cache.try_start_repair(key, begin), "the record is unknown");
+        cache.newest(key, Some(record), week(), NOW);
+        assert!(cache.try_start_repair(key, begin));
+        cache.newest(key, Some(version(b"a", 1, 10)), week(), NOW);
         let after = |secs| begin + std::time::Duration::from_secs(secs);
-        assert!(!seen.wants_repair(key, after(59)) && seen.wants_repair(key, after(60)));
-        assert!(!seen.wants_repair(key, after(61)));
+        assert!(!cache.try_start_repair(key, after(59)) && cache.try_start_repair(key, after(60)));
+        assert!(!cache.try_start_repair(key, after(61)));
     }
 
     #[test]
     fn the_least_recently_used_record_is_dropped_first() {
-        let mut seen = Seen::default();
+        let mut cache = VersionCache::default();
         let first = version(b"first", 1, 10).key();
-        for number in 0..=MAX_SEEN {
+        for number in 0..=MAX_CACHED_VERSIONS {
             let salt = if number == 0 {
                 "first".to_owned()
             } else {
                 number.to_string()
             };
             let record = version(salt.as_bytes(), 1, 10);
-            seen.newest(record.key(), Some(record.clone()), week(), NOW);
-            seen.newest(first, None, week(), NOW);
+            cache.newest(record.key(), Some(record.clone()), week(), NOW);
+            cache.newest(first, None, week(), NOW);
         }
-        assert_eq!(seen.records.len(), MAX_SEEN);
-        assert_eq!(seq(seen.newest(first, None, week(), NOW)), Some(1));
+        assert_eq!(cache.records.len(), MAX_CACHED_VERSIONS);
+        assert_eq!(seq(cache.newest(first, None, week(), NOW)), Some(1));
         let second = version(b"1", 1, 10).key();
-        assert_eq!(seq(seen.newest(second, None, week(), NOW)), None);
+        assert_eq!(seq(cache.newest(second, None, week(), NOW)), None);
     }
 
     #[test]
     fn large_versions_stay_within_the_memory_limit() {
-        let mut seen = Seen::default();
+        let mut cache = VersionCache::default();
         for number in 0..200_u32 {
             let record = version(&number.to_be_bytes(), 1, 60_000);
-            seen.newest(record.key(), Some(record), week(), NOW);
-            assert!(seen.bytes <= MAX_SEEN_BYTES);
+            cache.newest(record.key(), Some(record), week(), NOW);
+            assert!(cache.bytes <= MAX_CACHED_BYTES);
         }
-        let held: usize = seen.records.values().map(|e| e.record.as_bytes().len()).sum();
-        assert_eq!(seen.bytes, held);
+        let stored: usize = cache.records.values().map(|e| e.record.as_bytes().len()).sum();
+        assert_eq!(cache.bytes, stored);
         assert_eq!(
-            seen.records.len(),
-            MAX_SEEN_BYTES / version(b"0000", 1, 60_000).as_bytes().len()
+            cache.records.len(),
+            MAX_CACHED_BYTES / version(b"0000", 1, 60_000).as_bytes().len()
         );
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use kad_core::{Key, Record};
 
-use super::mutable::Newest;
+use super::mutable::NewestVersion;
 use super::{Mutable, Node};
 use crate::NodeError;
 
@@ -53,7 +53,7 @@ impl WatchOptions {
 }
 
 /// The shortest wait between two reads, to limit the load on the holders.
-const SOONEST: Duration = Duration::from_millis(100);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A change of a watched record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl std::fmt::Debug for Watch {
 }
 
 /// The state of a watch.
-struct Watching<A> {
+struct WatchState<A> {
     node: Node<A>,
     key: Key,
     options: WatchOptions,
@@ -128,28 +128,28 @@ impl<A: kad_net::WireAddress> Node<A> {
     /// after a [`shutdown`](Self::shutdown).
     #[must_use]
     pub fn watch(&self, key: Key, options: WatchOptions) -> Watch {
-        let watching = Watching {
+        let state = WatchState {
             node: self.clone(),
             key,
             options,
             last: None,
             wait: Duration::ZERO,
         };
-        let changes = stream::unfold(watching, |mut watching| async {
-            let change = watching.next().await?;
-            Some((change, watching))
+        let changes = stream::unfold(state, |mut state| async {
+            let change = state.next().await?;
+            Some((change, state))
         });
         Watch(changes.boxed())
     }
 }
 
-impl<A: kad_net::WireAddress> Watching<A> {
+impl<A: kad_net::WireAddress> WatchState<A> {
     async fn next(&mut self) -> Option<Result<Change, NodeError>> {
         loop {
             tokio::time::sleep(self.wait).await;
             let found = self.node.newest(self.key, self.node.inner.quorum).await;
-            let max = self.options.latest.max(SOONEST);
-            let min = self.options.soonest.clamp(SOONEST, max);
+            let max = self.options.latest.max(MIN_POLL_INTERVAL);
+            let min = self.options.soonest.clamp(MIN_POLL_INTERVAL, max);
             self.wait = (2 * self.wait).clamp(min, max);
             let newest = match found {
                 Ok(newest) => newest,
@@ -163,7 +163,7 @@ impl<A: kad_net::WireAddress> Watching<A> {
         }
     }
 
-    fn change(&self, newest: &Newest) -> Option<Change> {
+    fn change(&self, newest: &NewestVersion) -> Option<Change> {
         let record = newest.record.as_ref()?;
         let version = |record: &Record| (record.seq(), record.is_tombstone(), record.value());
         let is_newer = match &self.last {

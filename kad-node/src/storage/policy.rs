@@ -23,7 +23,7 @@ use crate::DenyList;
 
 /// Refused records that repair does not fetch again, although peers offer them. When the list is full, the oldest is
 /// dropped, and may be fetched and refused once more.
-const MAX_UNWANTED: usize = 4096;
+const MAX_REFUSED: usize = 4096;
 
 /// Records refused for their content stay refused.
 const FOREVER: UnixTime = UnixTime::from_secs(u64::MAX);
@@ -118,7 +118,7 @@ pub(crate) struct Policy {
     rules: Rules,
     validator: Registered,
     denied: RwLock<Arc<DenyList>>,
-    unwanted: Mutex<Unwanted>,
+    refused: Mutex<RefusedRecords>,
     /// Whether a panic of the validator was logged.
     has_panicked: AtomicBool,
 }
@@ -129,7 +129,7 @@ impl Policy {
             rules,
             validator,
             denied: RwLock::new(Arc::new(denied)),
-            unwanted: Mutex::default(),
+            refused: Mutex::default(),
             has_panicked: AtomicBool::new(false),
         }
     }
@@ -142,7 +142,7 @@ impl Policy {
     /// Replaces the deny list. Records that were refused before may be fetched again.
     pub(crate) fn deny(&self, list: DenyList) {
         *self.denied.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(list);
-        *self.unwanted() = Unwanted::default();
+        *self.refused() = RefusedRecords::default();
     }
 
     /// Checks a record against the deny list and the validator.
@@ -201,11 +201,11 @@ impl Policy {
                 peer_record.take_if(|record| self.admit(record).is_err());
             }
             Response::Fetched { records } => records.retain(|record| {
-                let is_wanted = self.admit(record).is_ok();
-                if !is_wanted {
-                    self.note_unwanted(record, FOREVER);
+                let is_admitted = self.admit(record).is_ok();
+                if !is_admitted {
+                    self.mark_refused(record, FOREVER);
                 }
-                is_wanted
+                is_admitted
             }),
             _ => {}
         }
@@ -223,8 +223,8 @@ impl Policy {
             StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), due.raw())),
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
-                let unwanted = self.unwanted();
-                marks.retain(|mark| !unwanted.has(*mark, now));
+                let refused = self.refused();
+                marks.retain(|mark| !refused.has(*mark, now));
             }
             _ => {}
         }
@@ -232,12 +232,12 @@ impl Policy {
     }
 
     /// Prevents repair from fetching a record before `until`.
-    pub(crate) fn note_unwanted(&self, record: &Record, until: UnixTime) {
-        self.unwanted().insert(record.as_raw().mark(), until);
+    pub(crate) fn mark_refused(&self, record: &Record, until: UnixTime) {
+        self.refused().insert(record.as_raw().mark(), until);
     }
 
-    fn unwanted(&self) -> MutexGuard<'_, Unwanted> {
-        self.unwanted.lock().unwrap_or_else(PoisonError::into_inner)
+    fn refused(&self) -> MutexGuard<'_, RefusedRecords> {
+        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a received record may replace the stored one, which is read only if there is a validator.
@@ -278,12 +278,12 @@ impl Policy {
 
 /// Marks of refused records with the time until which they count, oldest first.
 #[derive(Default)]
-struct Unwanted {
+struct RefusedRecords {
     marks: HashMap<u128, UnixTime>,
     order: VecDeque<u128>,
 }
 
-impl Unwanted {
+impl RefusedRecords {
     fn has(&self, mark: u128, now: UnixTime) -> bool {
         self.marks.get(&mark).is_some_and(|until| now < *until)
     }
@@ -292,7 +292,7 @@ impl Unwanted {
         if self.marks.insert(mark, until).is_none() {
             self.order.push_back(mark);
         }
-        if self.order.len() > MAX_UNWANTED
+        if self.order.len() > MAX_REFUSED
             && let Some(oldest) = self.order.pop_front()
         {
             self.marks.remove(&oldest);

@@ -8,7 +8,7 @@ use crate::DenyList;
 use crate::storage::policy::Policy;
 
 /// Records checked at a time, so that other writes are not delayed for long.
-const PAGE: usize = 1024;
+const PAGE_SIZE: usize = 1024;
 
 /// Removes all stored records that are on the deny list, durably, and returns their number. This reads the whole store
 /// and blocks until the disk has written; do not call it from an async task.
@@ -25,7 +25,7 @@ pub(crate) fn purge(reader: &Reader, storage: &Storage, policy: &Policy) -> Resu
     }
     // An empty write returns once all earlier ones are flushed.
     storage.remove(Vec::new())?;
-    let (mut removed, mut scan) = (0, Scan::all(PAGE));
+    let (mut removed, mut scan) = (0, Scan::all(PAGE_SIZE));
     loop {
         let (entries, next) = reader.entries(&scan)?;
         let mut slots = Vec::new();

@@ -168,9 +168,9 @@ fn a_version_that_the_validator_refused_is_not_fetched_again_until_the_current_o
 }
 
 /// A validator that panics.
-struct Brittle;
+struct Panicking;
 
-impl Validator for Brittle {
+impl Validator for Panicking {
     fn choose(&self, _: &Record, _: &Record) -> bool {
         panic!("it cannot choose")
     }
@@ -178,7 +178,7 @@ impl Validator for Brittle {
 
 #[test]
 fn a_panic_of_the_validator_refuses_one_record_and_the_thread_continues() {
-    let (storage, ..) = storage(Registered(Some(Arc::new(Brittle))));
+    let (storage, ..) = storage(Registered(Some(Arc::new(Panicking))));
     let versions = [
         version(1, 1, b"draft"),
         version(1, 2, b"final"),

@@ -21,11 +21,11 @@ const MAX_BATCH: usize = 256;
 /// disk is failing, and no further removal is tried.
 const MAX_UNDELETABLE: usize = 1024;
 
-/// The delay until a failed store is checked; it doubles up to [`LONGEST_PAUSE`]. Writes are refused until then.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The delay until a failed store is checked; it doubles up to [`LONGEST_RETRY_DELAY`]. Writes are refused until then.
+const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The longest delay, and so the longest time until a repaired or emptied disk is used again.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// A message to the store's thread.
 pub(super) enum Write {
@@ -97,7 +97,8 @@ impl Writer {
                         self.discard(slot);
                     }
                     Write::Check => {
-                        self.retry.get_or_insert_with(|| (Instant::now(), FIRST_PAUSE));
+                        self.retry
+                            .get_or_insert_with(|| (Instant::now(), FIRST_RETRY_DELAY));
                         self.works();
                     }
                 }
@@ -138,8 +139,8 @@ impl Writer {
             _ if !is_lasting(error) => return,
             // Several writes of one batch may fail; they count as one failure.
             Some((at, _)) if now < at => return,
-            Some((_, delay)) => (delay * 2).min(LONGEST_PAUSE),
-            None => FIRST_PAUSE,
+            Some((_, delay)) => (delay * 2).min(LONGEST_RETRY_DELAY),
+            None => FIRST_RETRY_DELAY,
         };
         self.retry = Some((now + delay, delay));
     }
@@ -208,7 +209,7 @@ impl Writer {
         {
             // Otherwise each comparison with a holder of this version would fetch it again. If the current record is
             // removed earlier, this version returns with a STORE request or a comparison after `until`.
-            self.policy.note_unwanted(put.record, until);
+            self.policy.mark_refused(put.record, until);
             return false;
         }
         true

@@ -41,7 +41,7 @@ async fn nodes(network: &Network, count: u64) -> Vec<Node<SocketAddr>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_crawl_finds_the_living_and_counts_the_dead() {
+async fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
     let network = Network::new(1, Conditions::default());
     let nodes = nodes(&network, 40).await;
     let before = nodes[0].crawl(CrawlOptions::default()).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_crawl_finds_the_living_and_counts_the_dead() {
 }
 
 #[tokio::test]
-async fn a_crawl_tells_how_far_away_nodes_are_and_not_what_it_costs_to_meet_them() {
+async fn a_crawl_reports_round_trip_times_without_handshakes() {
     let delay = Duration::from_millis(20)..=Duration::from_millis(20);
     let network = Network::new(2, Conditions { delay, loss: 0.0 });
     let nodes = nodes(&network, 12).await;
@@ -76,7 +76,7 @@ async fn a_crawl_tells_how_far_away_nodes_are_and_not_what_it_costs_to_meet_them
 }
 
 #[tokio::test]
-async fn a_crawl_that_is_dropped_or_stopped_leaves_no_question_behind() {
+async fn a_dropped_or_stopped_crawl_cancels_its_requests() {
     let delay = Duration::from_millis(5)..=Duration::from_millis(5);
     let network = Network::new(3, Conditions { delay, loss: 0.0 });
     let nodes = nodes(&network, 20).await;
@@ -115,7 +115,7 @@ async fn a_crawl_that_is_dropped_or_stopped_leaves_no_question_behind() {
 }
 
 #[tokio::test]
-async fn a_node_without_contacts_has_nowhere_to_begin() {
+async fn a_crawl_without_contacts_fails() {
     let network = Network::new(4, Conditions::default());
     let alone = node(&network, 1).await;
     let error = alone.crawl(CrawlOptions::default()).await.unwrap_err();

@@ -26,11 +26,11 @@ const K: u16 = 4;
 const MAX_PENDING: usize = 16;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Repair intervals: one for tests that wait for a repair, and one that never elapses during a test.
-const OFTEN: Duration = Duration::from_secs(1);
-const SELDOM: Duration = Duration::from_secs(3600);
+const SHORT_INTERVAL: Duration = Duration::from_secs(1);
+const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
 fn keypair(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
@@ -69,7 +69,7 @@ async fn node(network: &Network, n: u8, backend: impl Backend, repair: Duration)
 async fn healthy(network: &Network) -> Vec<Node<SocketAddr>> {
     let mut nodes = Vec::new();
     for n in 1..=3 {
-        nodes.push(node(network, n, MemoryBackend::default(), OFTEN).await);
+        nodes.push(node(network, n, MemoryBackend::default(), SHORT_INTERVAL).await);
     }
     nodes
 }
@@ -85,7 +85,7 @@ async fn put(nodes: &[Node<SocketAddr>], last: &Node<SocketAddr>, value: &[u8]) 
 /// Polls until a node reports a replica of the key.
 async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key) {
     let waiting = async { while !holds(asker, node, key).await {} };
-    tokio::time::timeout(PATIENCE, waiting)
+    tokio::time::timeout(TIMEOUT, waiting)
         .await
         .expect("it never holds it");
 }
@@ -93,7 +93,7 @@ async fn until_held(asker: &Node<SocketAddr>, node: &Node<SocketAddr>, key: Key)
 /// Polls until a node has discarded the given number of damaged records.
 async fn until_discarded(node: &Node<SocketAddr>, records: u64) {
     let waiting = async { while node.stats().await.unwrap().storage.discarded < records {} };
-    tokio::time::timeout(PATIENCE, waiting)
+    tokio::time::timeout(TIMEOUT, waiting)
         .await
         .expect("it never discards it");
 }
@@ -125,20 +125,20 @@ async fn a_record_damaged_on_disk_is_never_served_and_is_fetched_again() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("records.redb");
     let open = || RedbBackend::open(&file, &RedbConfig::default()).unwrap();
-    let last = node(&network, 4, open(), SELDOM).await;
+    let last = node(&network, 4, open(), LONG_INTERVAL).await;
     let value = b"as it was written";
     let key = put(&nodes, &last, value).await;
     last.shutdown().await.unwrap();
     flip(&file, value);
 
-    let last = node(&network, 4, open(), SELDOM).await;
+    let last = node(&network, 4, open(), LONG_INTERVAL).await;
     assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
     until_discarded(&last, 1).await;
     let storage = last.stats().await.unwrap().storage;
     assert_eq!((storage.records, storage.failures), (0, 0), "{storage:?}");
     last.shutdown().await.unwrap();
 
-    let last = node(&network, 4, open(), OFTEN).await;
+    let last = node(&network, 4, open(), SHORT_INTERVAL).await;
     until_held(&nodes[0], &last, key).await;
     last.shutdown().await.unwrap();
     let bytes = std::fs::read(&file).unwrap();
@@ -153,7 +153,7 @@ async fn a_record_damaged_while_the_node_runs_is_discarded_when_requested() {
     let network = Network::new(2, Conditions::default());
     let nodes = healthy(&network).await;
     let backend = Arc::new(MemoryBackend::default());
-    let last = node(&network, 4, backend.clone(), OFTEN).await;
+    let last = node(&network, 4, backend.clone(), SHORT_INTERVAL).await;
     let key = put(&nodes, &last, b"as it was put").await;
     observed::damage(&backend, key);
     assert!(!holds(&nodes[0], &last, key).await, "it is served to nobody");
@@ -178,7 +178,7 @@ async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
         }
     };
     let backend = Arc::default();
-    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
     let (key, other) = (
         put(&nodes, &last, b"panics").await,
         put(&nodes, &last, b"does not").await,
@@ -192,7 +192,7 @@ async fn a_read_that_panics_fails_by_itself_and_not_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_store_has_panicked_ends_and_does_not_go_on_without_one() {
+async fn a_node_stops_when_its_store_panics() {
     let network = Network::new(4, Conditions::default());
     let nodes = healthy(&network).await;
     let before = |_: &MemoryBackend, call: Call<'_>| {
@@ -200,10 +200,10 @@ async fn a_node_whose_store_has_panicked_ends_and_does_not_go_on_without_one() {
         Ok(())
     };
     let backend = Arc::default();
-    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
     let options = PutOptions::default().quorum(1);
     nodes[0].put(b"value", options).await.unwrap();
-    tokio::time::timeout(PATIENCE, last.ended())
+    tokio::time::timeout(TIMEOUT, last.ended())
         .await
         .expect("whoever runs it learns that it has ended");
 }
@@ -212,7 +212,7 @@ async fn a_node_whose_store_has_panicked_ends_and_does_not_go_on_without_one() {
 async fn a_node_starts_without_reading_a_record() {
     let network = Network::new(7, Conditions::default());
     let backend = Arc::new(MemoryBackend::default());
-    let first = node(&network, 1, backend.clone(), SELDOM).await;
+    let first = node(&network, 1, backend.clone(), LONG_INTERVAL).await;
     for number in 0..20 {
         let options = PutOptions::default().pin(true);
         first.put(format!("value {number}"), options).await.unwrap();
@@ -227,7 +227,7 @@ async fn a_node_starts_without_reading_a_record() {
         Ok(())
     };
     let network = Network::new(8, Conditions::default());
-    let again = node(&network, 1, Observed { backend, before }, SELDOM).await;
+    let again = node(&network, 1, Observed { backend, before }, LONG_INTERVAL).await;
     assert_eq!(again.stats().await.unwrap().storage.records, 20);
     assert_eq!(reads.load(Ordering::Relaxed), 0);
 }
@@ -246,7 +246,7 @@ async fn the_database_is_never_called_on_a_thread_of_the_runtime() {
         Ok(())
     };
     let backend = Arc::default();
-    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
     last.deny(DenyList::default()).await.unwrap();
     let key = put(&nodes, &last, b"value").await;
     assert!(holds(&nodes[0], &last, key).await);
@@ -277,7 +277,7 @@ async fn a_ping_is_answered_while_forty_reads_wait_for_the_disk() {
         Ok::<(), StoreError>(())
     };
     let backend = Arc::default();
-    let last = node(&network, 4, Observed { backend, before }, SELDOM).await;
+    let last = node(&network, 4, Observed { backend, before }, LONG_INTERVAL).await;
     let mut keys = Vec::new();
     for number in 0..READS {
         keys.push(put(&nodes, &last, format!("value {number}").as_bytes()).await);

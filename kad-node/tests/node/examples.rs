@@ -45,7 +45,7 @@ fn three_nodes_chat() {
 
 #[tokio::test]
 async fn nodes_of_one_process_know_each_other() {
-    let here = ["127.0.0.1:0"; 5].map(|place| place.parse().unwrap());
+    let here = ["127.0.0.1:0"; 5].map(|address| address.parse().unwrap());
     let nodes = public_network::start("public", &here, true).await.unwrap();
     for node in &nodes {
         assert_eq!(node.contacts().await.unwrap().len(), nodes.len() - 1);
@@ -54,7 +54,7 @@ async fn nodes_of_one_process_know_each_other() {
 }
 
 #[test]
-fn a_backend_on_sqlite_keeps_the_rules_and_the_records_of_two_nodes() {
+fn a_backend_on_sqlite_passes_the_conformance_tests_and_serves_two_nodes() {
     sqlite::main().unwrap();
 }
 

@@ -12,7 +12,7 @@ use kad_node::{Builder, FullTable, Node, SpawnError, TableMode};
 const K: u16 = 4;
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn address(n: u64) -> SocketAddr {
     SocketAddr::from(([10, 0, (n / 256) as u8, (n % 256) as u8], 4000))
@@ -57,7 +57,7 @@ async fn until_it_knows(node: &Node<SocketAddr>, wanted: &BTreeSet<NodeId>) {
             let _ = events.recv().await;
         }
     };
-    if tokio::time::timeout(PATIENCE, waiting).await.is_err() {
+    if tokio::time::timeout(TIMEOUT, waiting).await.is_err() {
         let known = known(node).await;
         panic!(
             "it knows {} of {}",
@@ -101,16 +101,16 @@ async fn crawls_fill_a_full_table_and_remove_dead_contacts() {
     for n in 28..=40 {
         assert!(network.disconnect(address(n)));
     }
-    let living: BTreeSet<NodeId> = others[..27].iter().map(Node::id).collect();
+    let with_ttl: BTreeSet<NodeId> = others[..27].iter().map(Node::id).collect();
     let closest = full.closest(Key::default()).await.unwrap();
     assert!(!closest.contacts.is_empty());
     assert!(
         closest
             .contacts
             .iter()
-            .all(|contact| living.contains(&contact.id))
+            .all(|contact| with_ttl.contains(&contact.id))
     );
-    until_it_knows(&full, &living).await;
+    until_it_knows(&full, &with_ttl).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,7 +134,7 @@ async fn a_crawling_node_stops_when_its_last_handle_is_gone() {
     drop(full);
     // The driver holds the other end of this; the crawler must not hold the driver.
     let ended = async { while events.recv().await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, ended)
+    tokio::time::timeout(TIMEOUT, ended)
         .await
         .expect("the node goes on");
     first.shutdown().await.unwrap();

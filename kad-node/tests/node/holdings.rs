@@ -67,13 +67,18 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         let found = listing.holdings.iter().find(|holding| holding.key == key);
         found.map(|holding| holding.kind)
     };
-    let coded = on_disk.holdings[0].clone();
-    assert_eq!((coded.key, coded.bytes, coded.missing), (file.key, 400_000, 0));
-    assert_eq!(coded.records, file.chunks + file.parity + file.indexes);
-    assert!(coded.sample.len() as u64 == coded.records && coded.sample[0] == file.key);
+    let erasure_coded = on_disk.holdings[0].clone();
+    assert_eq!(
+        (erasure_coded.key, erasure_coded.bytes, erasure_coded.missing),
+        (file.key, 400_000, 0)
+    );
+    assert_eq!(erasure_coded.records, file.chunks + file.parity + file.indexes);
+    assert!(
+        erasure_coded.sample.len() as u64 == erasure_coded.records && erasure_coded.sample[0] == file.key
+    );
     let code = Code::new(4, 2).ok();
     assert_eq!(
-        coded.kind,
+        erasure_coded.kind,
         HoldingKind::File {
             is_encrypted: false,
             code,
@@ -106,8 +111,8 @@ async fn every_kind_of_pin_is_listed_by_the_node_and_by_its_disk_and_removed_by_
         }
     );
 
-    let forgotten = holdings.unpin(file.key, later).unwrap().unwrap();
-    assert_eq!((forgotten.records, forgotten.shared), (coded.records, 0));
+    let unpinned = holdings.unpin(file.key, later).unwrap().unwrap();
+    assert_eq!((unpinned.records, unpinned.shared), (erasure_coded.records, 0));
     assert_eq!(holdings.unpin(mutable, later).unwrap().unwrap().records, 1);
     assert_eq!(holdings.unpin(value, later).unwrap().unwrap().records, 1);
     for key in [file.key, other, wanted] {

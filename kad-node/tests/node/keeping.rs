@@ -9,7 +9,7 @@ use kad_net::memory::{Conditions, Network};
 use kad_node::{DEFAULT_NETWORK, MutableOptions, Node, NodeError, PutOptions};
 use kad_store::{Limits, MemoryBackend, Put, Store};
 
-const KEEP: fn() -> PutOptions = || PutOptions::default().pin(true);
+const PIN: fn() -> PutOptions = || PutOptions::default().pin(true);
 
 async fn node(network: &Network, n: u8, limits: Limits) -> Node<SocketAddr> {
     let (keypair, address) = (
@@ -41,17 +41,17 @@ async fn pair(own: u64) -> (Node<SocketAddr>, Node<SocketAddr>) {
 }
 
 #[tokio::test]
-async fn what_others_took_and_the_own_store_had_no_room_for_is_no_success() {
+async fn a_put_fails_if_its_pin_exceeds_the_limit_even_though_others_stored_it() {
     let (node, other) = pair(1).await;
     let owner = Keypair::from_secret(&[9; 32]);
-    let first = node.put("first", KEEP()).await.unwrap();
-    node.put("first", KEEP()).await.unwrap();
+    let first = node.put("first", PIN()).await.unwrap();
+    node.put("first", PIN()).await.unwrap();
     let full = |outcome: Result<Key, NodeError>| {
         assert!(matches!(outcome, Err(NodeError::NoRoom)), "{outcome:?}");
     };
-    full(node.put("second", KEEP()).await.map(|stored| stored.key));
+    full(node.put("second", PIN()).await.map(|stored| stored.key));
     let mut version = MutableOptions::default();
-    version.put = KEEP();
+    version.put = PIN();
     let written = node.put_mutable(&owner, b"a", "one", version).await;
     full(written.map(|stored| stored.key));
     let deleted = node.delete_mutable(&owner, b"b", MutableOptions::default()).await;
@@ -69,25 +69,25 @@ async fn a_bulk_put_reports_the_records_that_did_not_fit_the_local_store() {
     let (node, _other) = pair(3).await;
     let (mut pinned, mut full) = (0, 0);
     let values = (0..10).map(|number| format!("value {number}"));
-    let told = node.put_many(values, KEEP(), |one| match one.outcome {
+    let result = node.put_many(values, PIN(), |one| match one.outcome {
         Ok(_) => pinned += 1,
         Err(NodeError::NoRoom) => full += 1,
         Err(error) => panic!("{error}"),
     });
-    let report = told.await.unwrap();
+    let report = result.await.unwrap();
     assert_eq!((pinned, full, report.failed), (3, 7, 7));
     let keys = (0..5).map(|number| Key::from_limbs([number, 0, 0, 0]));
     let mut failed = 0;
     let owner = Keypair::from_secret(&[9; 32]);
-    let told = node.stop_providing_many(&owner, keys, |one| {
+    let result = node.stop_providing_many(&owner, keys, |one| {
         failed += u32::from(matches!(one.outcome, Err(NodeError::NoRoom)));
     });
-    told.await.unwrap();
+    result.await.unwrap();
     assert_eq!(failed, 5, "withdrawals are pinned too");
 }
 
 /// A backend with pinned values that expire at these times, each written an hour before.
-fn left_behind(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
+fn backend_with_pins(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new(DEFAULT_NETWORK, &parameters), &parameters);
     let backend = Arc::new(MemoryBackend::default());
@@ -106,7 +106,7 @@ fn left_behind(values: &[(&str, UnixTime)]) -> Arc<MemoryBackend> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clock_was_wrong() {
+async fn pinned_records_are_republished_after_a_long_outage_or_a_wrong_clock() {
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let year = 365 * 24 * 3600;
     // Off for a day, and for a year; and written while the clock was eleven years ahead.
@@ -120,10 +120,10 @@ async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clo
     let mut config = Config::default();
     // Expire and republish every second.
     config.repair = Duration::from_secs(1);
-    let keeper = Node::builder()
+    let pinner = Node::builder()
         .config(config)
         .bootstrap(SocketAddr::from(([8, 8, 1, 1], 4000)))
-        .store(left_behind(&stored))
+        .store(backend_with_pins(&stored))
         .spawn_with(keypair, transport)
         .await
         .unwrap();
@@ -131,9 +131,9 @@ async fn what_a_node_keeps_is_published_again_after_all_were_off_and_after_a_clo
     tokio::time::timeout(Duration::from_secs(60), published)
         .await
         .expect("pinned records are republished");
-    let pinned = keeper.files().pinned(Vec::new()).await.unwrap();
+    let pinned = pinner.files().pinned(Vec::new()).await.unwrap();
     assert_eq!((pinned.holdings.len(), pinned.damaged), (3, 0));
-    keeper.shutdown().await.unwrap();
+    pinner.shutdown().await.unwrap();
     for value in values {
         let key = kad_core::record::immutable_key(kad_core::record::Content::PLAIN, value.as_bytes());
         assert_eq!(other.get(key).await.unwrap().unwrap().bytes, value);

@@ -11,16 +11,16 @@ use kad_node::{Change, MutableOptions, Node, NodeError, PutOptions, WatchOptions
 use kad_store::store::Judge;
 
 /// Claims to hold a later version than was ever written.
-fn liar() -> Judge {
+fn malicious_judge() -> Judge {
     Arc::new(|held, record, expected| match record.kind() {
         Kind::Mutable => Verdict::Conflict { current: u64::MAX },
         _ => judge(held, record, expected),
     })
 }
 
-/// `count` nodes with 8 replicas per record. The last `liars` of them lie.
-async fn nodes(count: u8, liars: u8) -> Vec<Node<SocketAddr>> {
-    nodes_with(count, liars, &liar()).await
+/// `count` nodes with 8 replicas per record. The last `malicious` of them lie.
+async fn nodes(count: u8, malicious: u8) -> Vec<Node<SocketAddr>> {
+    nodes_with(count, malicious, &malicious_judge()).await
 }
 
 /// The same where the last `faulty` nodes have another judge.
@@ -64,7 +64,7 @@ fn settled() -> MutableOptions {
     options
 }
 
-fn living(ttl: Duration) -> MutableOptions {
+fn with_ttl(ttl: Duration) -> MutableOptions {
     let mut options = MutableOptions::default();
     options.put = PutOptions::default().ttl(ttl);
     options
@@ -96,13 +96,13 @@ async fn one_lying_holder_blocks_no_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_a_third_lies_a_comparison_fails_and_a_plain_write_does_not() {
+async fn with_a_third_of_the_holders_lying_a_conditional_write_fails_and_a_plain_one_succeeds() {
     let nodes = nodes(9, 3).await;
     let owner = Keypair::from_secret(&[98; 32]);
-    let told = nodes[2].put_mutable(&owner, b"a", "a value", expecting(0)).await;
+    let result = nodes[2].put_mutable(&owner, b"a", "a value", expecting(0)).await;
     assert!(
-        matches!(told, Err(NodeError::Conflict { current: u64::MAX })),
-        "{told:?}"
+        matches!(result, Err(NodeError::Conflict { current: u64::MAX })),
+        "{result:?}"
     );
     let stored = nodes[2]
         .put_mutable(&owner, b"a", "a value", settled())
@@ -149,7 +149,7 @@ async fn a_write_that_expects_a_version_that_was_never_written_is_a_conflict() {
 async fn a_write_that_expects_an_expired_version_is_a_conflict() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[90; 32]);
-    let mut options = living(Duration::from_secs(3));
+    let mut options = with_ttl(Duration::from_secs(3));
     options.seq = Some(5);
     nodes[1]
         .put_mutable(&owner, b"a", "brief", options)
@@ -189,16 +189,16 @@ async fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
     let owner = Keypair::from_secret(&[97; 32]);
     let hours = |hours: u64| Duration::from_secs(3600 * hours);
     let first = nodes[1]
-        .put_mutable(&owner, b"a", "long", living(hours(48)))
+        .put_mutable(&owner, b"a", "long", with_ttl(hours(48)))
         .await
         .unwrap();
     let second = nodes[2]
-        .put_mutable(&owner, b"a", "short", living(hours(1)))
+        .put_mutable(&owner, b"a", "short", with_ttl(hours(1)))
         .await
         .unwrap();
     assert_eq!(second.expires, first.expires);
     let third = nodes[3]
-        .put_mutable(&owner, b"a", "longer", living(hours(96)))
+        .put_mutable(&owner, b"a", "longer", with_ttl(hours(96)))
         .await
         .unwrap();
     assert!(third.expires > second.expires);
@@ -207,13 +207,13 @@ async fn a_version_lives_at_least_as_long_as_the_one_that_it_replaces() {
         .await
         .unwrap();
     assert_eq!(nodes[5].get_mutable(&owner.public(), b"a").await.unwrap(), None);
-    let anew = nodes[6]
-        .put_mutable(&owner, b"a", "anew", living(hours(1)))
+    let rewritten = nodes[6]
+        .put_mutable(&owner, b"a", "anew", with_ttl(hours(1)))
         .await
         .unwrap();
-    assert_eq!(anew.seq, 5, "a deletion is a version");
+    assert_eq!(rewritten.seq, 5, "a deletion is a version");
     assert!(
-        anew.expires >= deleted.expires,
+        rewritten.expires >= deleted.expires,
         "or what was deleted would come back after it"
     );
 }
@@ -266,7 +266,7 @@ async fn a_publisher_that_is_denied_is_not_read_from_memory_either() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_tells_what_is_there_and_then_each_change_in_order() {
+async fn a_watch_reports_the_current_version_and_then_each_change_in_order() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[96; 32]);
     let key = mutable_key(&owner.public(), b"a");
@@ -302,7 +302,7 @@ async fn a_watch_tells_what_is_there_and_then_each_change_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_brings_nothing_new_asks_ever_more_seldom() {
+async fn a_watch_without_changes_backs_off() {
     let nodes = nodes(9, 0).await;
     let owner = Keypair::from_secret(&[95; 32]);
     nodes[1]

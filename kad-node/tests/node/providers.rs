@@ -72,7 +72,7 @@ async fn a_node_that_provides_says_where_it_can_be_reached_and_other_signers_do_
 }
 
 #[tokio::test]
-async fn many_announcements_say_the_same_as_one_and_are_taken_back_alike() {
+async fn many_announcements_are_made_and_withdrawn_like_single_ones() {
     let network = Network::new(4, Conditions::default());
     let nodes = nodes(&network).await;
     let options = PutOptions::default().settle(true);
@@ -87,10 +87,10 @@ async fn many_announcements_say_the_same_as_one_and_are_taken_back_alike() {
     for (n, payload, has_address) in announced {
         let through = &nodes[1];
         let provider = keypair(n);
-        let told = through.provide_many(&provider, keys.clone(), payload, options, |one| {
+        let result = through.provide_many(&provider, keys.clone(), payload, options, |one| {
             assert!(one.outcome.is_ok(), "{one:?}");
         });
-        assert_eq!(told.await.unwrap().keys, 8);
+        assert_eq!(result.await.unwrap().keys, 8);
         // All keys of one call get the same announcement.
         through.provide(&provider, KEY, payload, options).await.unwrap();
         for key in keys.iter().copied().chain([KEY]) {
@@ -101,10 +101,10 @@ async fn many_announcements_say_the_same_as_one_and_are_taken_back_alike() {
             assert_eq!(found.payload[..], *payload, "of {n}");
             assert_eq!(found.address, has_address.then(|| address(n)), "of {n}");
         }
-        let told = through.stop_providing_many(&provider, keys.clone(), |one| {
+        let result = through.stop_providing_many(&provider, keys.clone(), |one| {
             assert!(one.outcome.is_ok(), "{one:?}");
         });
-        assert_eq!(told.await.unwrap().failed, 0);
+        assert_eq!(result.await.unwrap().failed, 0);
         through.stop_providing(&provider, KEY).await.unwrap();
         for key in keys.iter().copied().chain([KEY]) {
             assert_eq!(nodes[0].providers(key, 10).await.unwrap(), []);

@@ -10,7 +10,7 @@ use kad_node::{Node, PutOptions};
 use kad_store::{Limits, MemoryBackend, Scan, Store, StoredRecord};
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn keypair(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
@@ -49,18 +49,18 @@ fn held(backend: &Arc<MemoryBackend>) -> Vec<StoredRecord> {
     store.reader().scan(&Scan::all(1000)).unwrap().records
 }
 
-const SELDOM: Duration = Duration::from_secs(3600);
+const LONG_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[tokio::test]
-async fn a_full_store_keeps_what_is_nearest_and_tells_what_it_gave_up_and_refused() {
+async fn a_full_store_retains_the_nearest_records_and_counts_evictions_and_refusals() {
     let network = Network::new(1, Conditions::default());
-    let (first, _) = node(&network, 1, Limits::default(), SELDOM).await;
+    let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
     let id = keypair(2).node_id();
     let small = Limits {
         max_records: 5,
         ..Limits::default()
     };
-    let (second, backend) = node(&network, 2, small, SELDOM).await;
+    let (second, backend) = node(&network, 2, small, LONG_INTERVAL).await;
     let mut keys: Vec<Key> = Vec::new();
     for n in 0..20 {
         let options = PutOptions::default().settle(true);
@@ -101,15 +101,15 @@ async fn a_full_store_keeps_what_is_nearest_and_tells_what_it_gave_up_and_refuse
 }
 
 #[tokio::test]
-async fn a_site_that_has_its_share_is_refused_and_others_are_not() {
+async fn an_address_group_at_its_limit_is_refused_and_others_are_not() {
     let network = Network::new(2, Conditions::default());
-    let (first, _) = node(&network, 1, Limits::default(), SELDOM).await;
+    let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
     let limits = Limits {
         max_records_per_source: 3,
         ..Limits::default()
     };
-    let (second, backend) = node(&network, 2, limits, SELDOM).await;
-    let (third, _) = node(&network, 3, Limits::default(), SELDOM).await;
+    let (second, backend) = node(&network, 2, limits, LONG_INTERVAL).await;
+    let (third, _) = node(&network, 3, Limits::default(), LONG_INTERVAL).await;
     let options = PutOptions::default().settle(true);
     for n in 0..8 {
         first.put(format!("of one {n}"), options).await.unwrap();
@@ -128,10 +128,10 @@ async fn a_site_that_has_its_share_is_refused_and_others_are_not() {
 }
 
 #[tokio::test]
-async fn what_a_node_fetches_does_not_count_for_the_neighbour_that_gave_it() {
+async fn fetched_records_do_not_count_towards_the_limit_of_their_source() {
     let network = Network::new(3, Conditions::default());
-    let (first, _) = node(&network, 1, Limits::default(), SELDOM).await;
-    let (_second, _) = node(&network, 2, Limits::default(), SELDOM).await;
+    let (first, _) = node(&network, 1, Limits::default(), LONG_INTERVAL).await;
+    let (_second, _) = node(&network, 2, Limits::default(), LONG_INTERVAL).await;
     for n in 0..5 {
         let options = PutOptions::default().settle(true);
         first.put(format!("value {n}"), options).await.unwrap();
@@ -139,7 +139,7 @@ async fn what_a_node_fetches_does_not_count_for_the_neighbour_that_gave_it() {
     let (third, backend) = node(&network, 3, Limits::default(), Duration::from_secs(1)).await;
     // Each check waits for the driver, so this is no busy loop.
     let waiting = async { while third.stats().await.unwrap().storage.records < 5 {} };
-    tokio::time::timeout(PATIENCE, waiting)
+    tokio::time::timeout(TIMEOUT, waiting)
         .await
         .expect("it never fetches them");
     assert!(held(&backend).iter().all(|record| record.source.is_unknown()));

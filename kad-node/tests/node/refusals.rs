@@ -10,7 +10,7 @@ use kad_node::{
 };
 
 /// Long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Rejects "bad", and never replaces "final".
 struct Strict;
@@ -45,7 +45,7 @@ async fn node(network: &Network, n: u8, builder: Builder) -> Node<SocketAddr> {
 }
 
 /// Nodes that compare their records ten times a second.
-fn quickly() -> Builder {
+fn with_fast_repair() -> Builder {
     let mut config = kad_core::Config::for_network(&Parameters::default());
     config.repair = Duration::from_millis(100);
     Node::builder().config(config)
@@ -54,7 +54,7 @@ fn quickly() -> Builder {
 /// Polls until a condition is true.
 async fn until<F: Future<Output = bool>>(mut holds: impl FnMut() -> F) {
     let waiting = async { while !holds().await {} };
-    tokio::time::timeout(PATIENCE, waiting).await.unwrap();
+    tokio::time::timeout(TIMEOUT, waiting).await.unwrap();
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
 }
 
 #[tokio::test]
-async fn a_version_that_the_application_does_not_choose_leaves_the_one_before_in_its_place() {
+async fn a_version_that_the_validator_refuses_does_not_replace_the_stored_one() {
     let network = Network::new(2, Conditions::default());
     let strict = node(&network, 1, Node::builder().validator(Strict)).await;
     let client = node(&network, 2, Node::builder().role(RoleChoice::Client)).await;
@@ -109,7 +109,7 @@ async fn a_version_that_the_application_does_not_choose_leaves_the_one_before_in
 #[tokio::test]
 async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let network = Network::new(3, Conditions::default());
-    let lax = node(&network, 1, quickly()).await;
+    let lax = node(&network, 1, with_fast_repair()).await;
     let mut keys: Vec<Key> = Vec::new();
     for value in ["bad", "listed", "good"] {
         keys.push(lax.put(value, PutOptions::default()).await.unwrap().key);
@@ -117,7 +117,7 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
     let mut list = DenyList::default();
     list.deny_key(keys[1]);
     list.deny_publisher(lax.id());
-    let strict = node(&network, 2, quickly().validator(Strict).deny(list)).await;
+    let strict = node(&network, 2, with_fast_repair().validator(Strict).deny(list)).await;
     let rounds = async |more| {
         let begun = strict.stats().await.unwrap().core.repairs;
         until(async || strict.stats().await.unwrap().core.repairs > begun + more).await;
@@ -150,7 +150,7 @@ async fn repair_leaves_out_what_is_refused_and_asks_for_it_once() {
 async fn repair_fetches_once_what_the_application_does_not_choose() {
     let network = Network::new(5, Conditions::default());
     let lax = node(&network, 1, Node::builder()).await;
-    let strict = node(&network, 2, quickly().validator(Strict)).await;
+    let strict = node(&network, 2, with_fast_repair().validator(Strict)).await;
     let owner = lax.keypair();
     for value in ["final", "more"] {
         lax.put_mutable(owner, b"", value, MutableOptions::default())

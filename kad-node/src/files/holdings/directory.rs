@@ -65,7 +65,7 @@ pub enum HoldingsError {
     Store(#[from] StoreError),
     /// The list of pinned files cannot be used.
     #[error(transparent)]
-    Kept(#[from] PinError),
+    PinList(#[from] PinError),
 }
 
 impl Holdings {

@@ -29,7 +29,7 @@ fn put(store: &mut Store, record: &Record, own: bool) {
 }
 
 #[test]
-fn holdings_beyond_the_limit_of_a_listing_are_counted() {
+fn pins_beyond_the_limit_of_a_listing_are_counted() {
     let mut store = Store::in_memory(Limits::default());
     for number in 0..MAX_LISTED as u64 + 7 {
         let record = Record::immutable(&number.to_be_bytes(), END, &rules("test"), NOW).unwrap();
@@ -65,7 +65,7 @@ fn unreadable_records_are_counted_as_damaged() {
     let backend = std::sync::Arc::new(MemoryBackend::default());
     let mut store = Store::open(backend.clone(), Limits::default()).unwrap();
     let mut keys = Vec::new();
-    for number in 0..2 * PAGE as u64 {
+    for number in 0..2 * PAGE_SIZE as u64 {
         let record = Record::immutable(&number.to_be_bytes(), END, &rules("test"), NOW).unwrap();
         put(&mut store, &record, true);
         keys.push(record.key());
@@ -74,7 +74,7 @@ fn unreadable_records_are_counted_as_damaged() {
     let damaged = keys.iter().step_by(500);
     damaged.for_each(|key| crate::observed::damage(&backend, *key));
     let listing = listing(&store, "test");
-    assert_eq!((listing.damaged, listing.holdings.len()), (5, 2 * PAGE - 5));
+    assert_eq!((listing.damaged, listing.holdings.len()), (5, 2 * PAGE_SIZE - 5));
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn the_sample_of_a_file_is_limited_sorted_and_begins_with_its_root() {
     let root = Key::from_limbs([500, 0, 0, 0]);
     for count in [1_u64, 2, 31, 32, 33, 34, 64, 65, 1000, 100_000] {
         let keys: BTreeSet<Key> = (0..count).map(|n| Key::from_limbs([n * 7, 0, 0, 1])).collect();
-        let tree = Tree {
+        let tree = LocalTree {
             format: Format::default(),
             bytes: count,
             positions: count + 1,

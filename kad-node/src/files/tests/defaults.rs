@@ -10,7 +10,7 @@ fn plan() -> Plan {
     Plan {
         limits: limits(CHUNK, 80),
         parallel: 4,
-        first_pause: Duration::ZERO,
+        retry_delay: Duration::ZERO,
     }
 }
 

@@ -16,7 +16,7 @@ fn plan(parallel: usize) -> Plan {
         // Three children per node, and the commitment.
         limits: limits(CHUNK_BYTES, 4),
         parallel,
-        first_pause: Duration::ZERO,
+        retry_delay: Duration::ZERO,
     }
 }
 
@@ -149,7 +149,7 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
     let stored = store(&map, &bytes, &secret(1)).await;
     let other = store(&map, &bytes, &secret(2)).await;
     let genuine = chunk_keys(&map, stored.key);
-    let foreign = chunk_keys(&map, other.key);
+    let invalid = chunk_keys(&map, other.key);
     let [first, second, last] = genuine[..] else {
         panic!("{genuine:?}")
     };
@@ -160,8 +160,8 @@ async fn swapped_missing_repeated_and_foreign_chunks_are_reported_as_forged() {
         (vec![second, last], 0, 0),
         (vec![first, second, second], 2, 2 * PAYLOAD),
         (vec![first, last, last], 1, PAYLOAD),
-        (vec![first, foreign[1], last], 1, PAYLOAD),
-        (vec![first, second, foreign[2]], 2, 2 * PAYLOAD),
+        (vec![first, invalid[1], last], 1, PAYLOAD),
+        (vec![first, second, invalid[2]], 2, 2 * PAYLOAD),
     ] {
         let mut file = Reference::from(assemble(&map, stored.key, &chunks));
         file.secret.clone_from(&stored.secret);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime};
 
-use crate::files::chunks::Chunks;
+use crate::files::chunks::ChunkStore;
 use crate::{NodeError, PutOptions, Stored, Value};
 
 #[derive(Default)]
@@ -110,7 +110,7 @@ impl Map {
     }
 }
 
-impl Chunks for Map {
+impl ChunkStore for Map {
     type Address = u32;
 
     async fn put(
@@ -171,7 +171,12 @@ impl Chunks for Map {
         }))
     }
 
-    async fn lacks_copies(&self, content: Content, value: &Bytes, _: usize) -> Result<bool, NodeError> {
+    async fn is_under_replicated(
+        &self,
+        content: Content,
+        value: &Bytes,
+        _: usize,
+    ) -> Result<bool, NodeError> {
         let _ticket = Ticket::new(self);
         let key = immutable_key(content, value);
         self.wait(key).await;

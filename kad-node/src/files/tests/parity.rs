@@ -14,7 +14,7 @@ fn plan(parallel: usize) -> Plan {
     Plan {
         limits: limits(CHUNK, 32),
         parallel,
-        first_pause: Duration::ZERO,
+        retry_delay: Duration::ZERO,
     }
 }
 

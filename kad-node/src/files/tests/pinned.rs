@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::super::encryption::tests::secret;
-use super::super::stripe::Upkeep;
+use super::super::stripe::Maintenance;
 use super::super::{Code, Repair, tend};
 use super::*;
 
@@ -12,7 +12,7 @@ fn plan() -> Plan {
     Plan {
         limits: limits(32, 13),
         parallel: 4,
-        first_pause: Duration::ZERO,
+        retry_delay: Duration::ZERO,
     }
 }
 
@@ -24,8 +24,8 @@ async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> S
 }
 
 async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
-    let upkeep = Upkeep::Pin(Repair::default());
-    tend::maintain(map, plan(), key, FetchOptions::default(), upkeep, |_| ()).await
+    let maintenance = Maintenance::Pin(Repair::default());
+    tend::maintain(map, plan(), key, FetchOptions::default(), maintenance, |_| ()).await
 }
 
 fn all(map: &Map) -> HashSet<Key> {
@@ -40,10 +40,17 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
             let map = Map::default();
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
-            let upkeep = Upkeep::Pin(Repair::default());
-            let pinned = tend::maintain(&map, plan(), stored.key, FetchOptions::default(), upkeep, |at| {
-                seen.push(at);
-            })
+            let maintenance = Maintenance::Pin(Repair::default());
+            let pinned = tend::maintain(
+                &map,
+                plan(),
+                stored.key,
+                FetchOptions::default(),
+                maintenance,
+                |at| {
+                    seen.push(at);
+                },
+            )
             .await;
             let pinned = pinned.unwrap();
             assert_eq!(*map.pinned.lock().unwrap(), all(&map));
@@ -125,10 +132,17 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
         .find(|key| **key != stored.key && is_chunk(&map, key))
         .unwrap();
     map.values.lock().unwrap().remove(&lost);
-    let upkeep = Upkeep::Repair(Repair::default());
-    let repaired = tend::maintain(&map, plan(), stored.key, FetchOptions::default(), upkeep, |_| ())
-        .await
-        .unwrap();
+    let maintenance = Maintenance::Repair(Repair::default());
+    let repaired = tend::maintain(
+        &map,
+        plan(),
+        stored.key,
+        FetchOptions::default(),
+        maintenance,
+        |_| (),
+    )
+    .await
+    .unwrap();
     assert_eq!(
         (
             repaired.repair.stored,
@@ -153,13 +167,13 @@ async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pin
     let map = Map::default();
     for length in [20, 500] {
         let stored = store(&map, false, None, length).await;
-        let upkeep = Upkeep::Pin(Repair::default());
+        let maintenance = Maintenance::Pin(Repair::default());
         let error = tend::maintain(
             &map,
             plan(),
             stored.key,
             FetchOptions::default().max_bytes(length - 1),
-            upkeep,
+            maintenance,
             |_| (),
         )
         .await

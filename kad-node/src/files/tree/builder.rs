@@ -14,13 +14,13 @@ use super::{Format, Index, MAX_LEVEL, Shape};
 pub(crate) struct TreeBuilder {
     shape: Shape,
     /// The incomplete nodes, from level 1 upwards, at most [`MAX_LEVEL`].
-    levels: Vec<Partial>,
+    levels: Vec<PartialNode>,
     total: u64,
     ended: bool,
 }
 
 #[derive(Debug, Default)]
-struct Partial {
+struct PartialNode {
     keys: Vec<u8>,
     total: u64,
     /// Number of children, at level 1 of stripes.
@@ -29,7 +29,7 @@ struct Partial {
 
 /// A complete index node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Node {
+pub(crate) struct IndexNode {
     pub(crate) key: Key,
     pub(crate) level: u8,
     pub(crate) bytes: Bytes,
@@ -56,7 +56,7 @@ impl TreeBuilder {
 
     /// Adds the next stripe, data chunks with their lengths and then parity chunks, and returns the index nodes that
     /// this completes, at most one per level. Without an erasure code, a stripe is one chunk.
-    pub(crate) fn push(&mut self, data: &[(Key, u64)], parity: &[Key]) -> Result<Vec<Node>, BuildError> {
+    pub(crate) fn push(&mut self, data: &[(Key, u64)], parity: &[Key]) -> Result<Vec<IndexNode>, BuildError> {
         let chunk = self.shape.chunk;
         let length: u64 = data.iter().map(|(_, length)| length).sum();
         let full = (data.len() as u64).saturating_mul(chunk);
@@ -84,7 +84,7 @@ impl TreeBuilder {
 
     /// Returns the remaining nodes, children before parents, so the root is the last. A single chunk is its own root,
     /// unless it is encrypted: then an index node holds the commitment.
-    pub(crate) fn finish(mut self) -> Vec<Node> {
+    pub(crate) fn finish(mut self) -> Vec<IndexNode> {
         let mut complete = Vec::new();
         let mut level = 0;
         while level + 1 < self.levels.len() {
@@ -98,13 +98,13 @@ impl TreeBuilder {
         complete
     }
 
-    fn add(&mut self, level: usize, keys: &[u8], total: u64, complete: &mut Vec<Node>) {
+    fn add(&mut self, level: usize, keys: &[u8], total: u64, complete: &mut Vec<IndexNode>) {
         let full = match level {
             0 => self.shape.stripes,
-            _ => self.shape.most_children(level as u8 + 1),
+            _ => self.shape.max_children(level as u8 + 1),
         };
         if self.levels.len() == level {
-            self.levels.push(Partial::default());
+            self.levels.push(PartialNode::default());
         } else if self.levels[level].units >= full {
             self.close(level, complete);
         }
@@ -115,7 +115,7 @@ impl TreeBuilder {
     }
 
     /// Completes the node of a level and adds its key to the level above.
-    fn close(&mut self, level: usize, complete: &mut Vec<Node>) {
+    fn close(&mut self, level: usize, complete: &mut Vec<IndexNode>) {
         let partial = std::mem::take(&mut self.levels[level]);
         let node = node(self.shape.format, level, &partial);
         let key = node.key;
@@ -124,11 +124,11 @@ impl TreeBuilder {
     }
 }
 
-fn node(format: Format, level: usize, partial: &Partial) -> Node {
+fn node(format: Format, level: usize, partial: &PartialNode) -> IndexNode {
     // `push` refuses chunks that would need a level above MAX_LEVEL.
     let level = level as u8 + 1;
     let bytes = Index::write(format, level, partial.total, &partial.keys);
-    Node {
+    IndexNode {
         key: immutable_key(Content::FileIndex, &bytes),
         level,
         bytes,
@@ -154,7 +154,7 @@ mod tests {
 
     /// A simple implementation for comparison: it holds all keys of a level and groups them until one is left. The
     /// children of a level 1 node are stripes.
-    fn oracle(lengths: &[u64], shape: Shape) -> (Vec<Node>, Option<Node>) {
+    fn oracle(lengths: &[u64], shape: Shape) -> (Vec<IndexNode>, Option<IndexNode>) {
         let format = shape.format;
         let stripes = lengths.chunks(shape.data as usize).zip(0..);
         let mut level: Vec<(Vec<Key>, u64)> = stripes
@@ -165,7 +165,7 @@ mod tests {
                 (keys, stripe.iter().sum())
             })
             .collect();
-        let mut nodes: Vec<Node> = Vec::new();
+        let mut nodes: Vec<IndexNode> = Vec::new();
         let mut fan_out = shape.stripes;
         for number in 1.. {
             if level.len() == 1 && number > 1 || lengths.len() == 1 && format.commitment.is_none() {
@@ -186,7 +186,7 @@ mod tests {
                             .flat_map(|key| key.to_bytes()),
                     );
                     let key = immutable_key(Content::FileIndex, &bytes);
-                    nodes.push(Node {
+                    nodes.push(IndexNode {
                         key,
                         level: number,
                         bytes: bytes.into(),
@@ -194,7 +194,7 @@ mod tests {
                     (vec![key], total)
                 })
                 .collect();
-            fan_out = shape.most_children(2);
+            fan_out = shape.max_children(2);
         }
         let root = nodes.pop();
         (nodes, root)
@@ -206,7 +206,7 @@ mod tests {
     }
 
     /// The nodes that a builder returns for a file, or the number of chunks that it took before it refused one.
-    fn build(lengths: &[u64], shape: Shape) -> Result<(Vec<Node>, Option<Node>), u64> {
+    fn build(lengths: &[u64], shape: Shape) -> Result<(Vec<IndexNode>, Option<IndexNode>), u64> {
         let mut builder = TreeBuilder::new(shape);
         let mut given = Vec::new();
         for (stripe, number) in lengths.chunks(shape.data as usize).zip(0..) {
@@ -221,7 +221,7 @@ mod tests {
             }
             assert!(builder.levels.len() <= usize::from(MAX_LEVEL));
             for (level, partial) in (1..).zip(&builder.levels) {
-                assert!(partial.keys.len() as u64 <= shape.most_children(level) * 32);
+                assert!(partial.keys.len() as u64 <= shape.max_children(level) * 32);
             }
         }
         given.extend(builder.finish());

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kad_core::{ID_BYTES, Key, ReplicaClass};
 
 use super::super::code::Code;
-use super::super::encryption::{COMMITMENT, Commitment};
-use super::{Format, HEADER, IndexError, MAX_LEVEL, Shape, SizeLimits};
+use super::super::encryption::{COMMITMENT_BYTES, Commitment};
+use super::{Format, HEADER_BYTES, IndexError, MAX_LEVEL, Shape, SizeLimits};
 
 const VERSION: u8 = 2;
 /// The only encryption scheme, STREAM.
@@ -17,7 +17,7 @@ pub(super) struct Index {
     pub(super) level: u8,
     pub(super) total: u64,
     pub(super) shape: Shape,
-    /// Keys of the children: at least one, at most [`Shape::most_children`].
+    /// Keys of the children: at least one, at most [`Shape::max_children`].
     keys: Bytes,
 }
 
@@ -25,7 +25,7 @@ impl Index {
     /// Parses a node for any position in a tree.
     pub(super) fn parse(bytes: &Bytes, limits: SizeLimits) -> Result<Self, IndexError> {
         let short = || IndexError::Length(bytes.len());
-        let (header, rest) = bytes.split_first_chunk::<HEADER>().ok_or_else(short)?;
+        let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(short)?;
         let [version, level, total @ .., data, parity, scheme, replicas] = *header;
         let total = u64::from_be_bytes(total);
         if version != VERSION {
@@ -37,19 +37,21 @@ impl Index {
         };
         let commitment = match scheme {
             0 => None,
-            STREAM => Some(Commitment(*rest.first_chunk::<COMMITMENT>().ok_or_else(short)?)),
-            other => return Err(IndexError::Seal(other)),
+            STREAM => Some(Commitment(
+                *rest.first_chunk::<COMMITMENT_BYTES>().ok_or_else(short)?,
+            )),
+            other => return Err(IndexError::Encryption(other)),
         };
         let replicas = ReplicaClass::EACH.get(usize::from(replicas)).copied();
         let format = Format {
             code,
             commitment,
-            replicas: replicas.ok_or(IndexError::Replicas(header[HEADER - 1]))?,
+            replicas: replicas.ok_or(IndexError::Replicas(header[HEADER_BYTES - 1]))?,
         };
         if level == 0 || level > MAX_LEVEL {
             return Err(IndexError::Level(level));
         }
-        let shape = limits.shape(format).ok_or(IndexError::NoRoom)?;
+        let shape = limits.shape(format).ok_or(IndexError::TinyValues)?;
         if total == 0
             || total > shape.capacity(level)
             || (format.commitment.is_some() && !total.is_multiple_of(shape.chunk))
@@ -168,10 +170,10 @@ mod tests {
     fn an_index_node_has_the_documented_layout() {
         let bytes = node(2, 0x0102_0304, 2);
         let header = [2, 2, 0, 0, 0, 0, 1, 2, 3, 4, 0, 0, 0, 0];
-        assert_eq!(bytes[..HEADER], header);
-        assert_eq!(bytes[HEADER..], [[0; ID_BYTES], [1; ID_BYTES]].concat());
+        assert_eq!(bytes[..HEADER_BYTES], header);
+        assert_eq!(bytes[HEADER_BYTES..], [[0; ID_BYTES], [1; ID_BYTES]].concat());
         assert_eq!(MAX_CHILDREN, 1919);
-        let largest = HEADER as u64 + MAX_CHILDREN * ID_BYTES as u64;
+        let largest = HEADER_BYTES as u64 + MAX_CHILDREN * ID_BYTES as u64;
         assert!(largest <= MAX_CHUNK && largest + ID_BYTES as u64 > MAX_CHUNK);
     }
 
@@ -179,7 +181,7 @@ mod tests {
     fn the_code_and_the_commitment_of_a_file_precede_the_keys() {
         let format = Format {
             code: Code::new(10, 6).ok(),
-            commitment: Some(Commitment([9; COMMITMENT])),
+            commitment: Some(Commitment([9; COMMITMENT_BYTES])),
             replicas: ReplicaClass::Quarter,
         };
         let bytes = Index::write(format, 1, 0x0102_0304, &keys(2));
@@ -210,7 +212,7 @@ mod tests {
         let changed = |at: usize, to: u8| changed(&good, at, to);
         let refusals = [
             (Bytes::new(), IndexError::Length(0)),
-            (good.slice(..HEADER - 1), IndexError::Length(13)),
+            (good.slice(..HEADER_BYTES - 1), IndexError::Length(13)),
             (good.slice(..good.len() - 1), IndexError::Length(109)),
             (changed(0, 1), IndexError::Version(1)),
             (changed(0, 3), IndexError::Version(3)),
@@ -234,7 +236,7 @@ mod tests {
                 },
             ),
             (
-                good.slice(..HEADER),
+                good.slice(..HEADER_BYTES),
                 IndexError::Children {
                     found: 0,
                     expected: 3,
@@ -273,7 +275,7 @@ mod tests {
         };
         let encrypted = Format {
             code: None,
-            commitment: Some(Commitment([9; COMMITMENT])),
+            commitment: Some(Commitment([9; COMMITMENT_BYTES])),
             ..Format::default()
         };
         let good = Index::write(erasure_coded, 1, 21, &keys(5));
@@ -287,8 +289,8 @@ mod tests {
         let (found, expected) = (5, 4);
         let others = [
             (neither, IndexError::Children { found, expected: 3 }),
-            (changed(&good, 12, 2), IndexError::Seal(2)),
-            (changed(&good, 10, 7), IndexError::NoRoom),
+            (changed(&good, 12, 2), IndexError::Encryption(2)),
+            (changed(&good, 10, 7), IndexError::TinyValues),
             (good.slice(..13), IndexError::Length(13)),
             (changed(&good, 12, 1).slice(..45), IndexError::Length(45)),
             (changed(&good, 9, 11), IndexError::Children { found, expected }),
@@ -297,7 +299,7 @@ mod tests {
                 Index::write(erasure_coded, 1, 10, &keys(3)),
                 IndexError::Total { total: 10, level: 1 },
             ),
-            (Index::write(encrypted, 1, 10, &keys(1)), IndexError::NoRoom),
+            (Index::write(encrypted, 1, 10, &keys(1)), IndexError::TinyValues),
         ];
         for (bytes, refusal) in codes.into_iter().chain(others) {
             assert_eq!(Index::parse_root(&bytes, limits), Err(refusal), "{bytes:?}");

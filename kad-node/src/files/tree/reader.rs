@@ -16,21 +16,21 @@ pub(crate) struct TreeReader {
     /// Bytes of all data chunks; for an encrypted file this is more than its size.
     pub(crate) total: u64,
     /// The open nodes from the root to the current position.
-    path: Vec<Open>,
+    path: Vec<OpenNode>,
     /// The index node that [`open`](Self::open) needs next.
-    wanted: Option<Position>,
+    requested: Option<Position>,
     /// Offset and number of the next stripe.
     offset: u64,
     stripes: u64,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenNode {
     index: Index,
     /// Position of the next key.
     next: u64,
     /// At level 1, bytes of the data chunks already returned.
-    passed: u64,
+    consumed: u64,
 }
 
 /// A position in the tree and the record that belongs there.
@@ -87,17 +87,17 @@ impl TreeReader {
         Ok(Self {
             limits,
             shape: index.shape,
-            wanted: None,
+            requested: None,
             offset: 0,
             total: index.total,
             stripes: 0,
-            path: vec![Open::new(index)],
+            path: vec![OpenNode::new(index)],
         })
     }
 
     pub(crate) fn step(&mut self) -> Step {
-        if let Some(wanted) = self.wanted {
-            return Step::Index(wanted);
+        if let Some(requested) = self.requested {
+            return Step::Index(requested);
         }
         while let Some(open) = self.path.last_mut() {
             if open.index.level == 1 {
@@ -113,7 +113,7 @@ impl TreeReader {
                     offset: self.offset,
                     length,
                 };
-                self.wanted = Some(position);
+                self.requested = Some(position);
                 return Step::Index(position);
             }
             self.path.pop();
@@ -123,29 +123,29 @@ impl TreeReader {
 
     /// Takes the index node that [`step`](Self::step) requested. An invalid one is refused and changes nothing.
     pub(crate) fn open(&mut self, bytes: &Bytes) -> Result<(), IndexError> {
-        if let Some(position) = self.wanted {
+        if let Some(position) = self.requested {
             let index = Index::parse_at(bytes, position.level, position.length, self.limits, self.shape)?;
-            self.path.push(Open::new(index));
-            self.wanted = None;
+            self.path.push(OpenNode::new(index));
+            self.requested = None;
         }
         Ok(())
     }
 
     /// Skips the index node that [`step`](Self::step) requested and all chunks below it.
     pub(crate) fn skip(&mut self) {
-        if let Some(position) = self.wanted.take() {
+        if let Some(position) = self.requested.take() {
             self.offset += position.length;
             self.stripes += position.length.div_ceil(self.shape.chunk * self.shape.data);
         }
     }
 }
 
-impl Open {
+impl OpenNode {
     fn new(index: Index) -> Self {
         Self {
             index,
             next: 0,
-            passed: 0,
+            consumed: 0,
         }
     }
 
@@ -153,8 +153,8 @@ impl Open {
     fn stripe(&mut self, number: u64, offset: &mut u64) -> Option<Stripe> {
         let shape = self.index.shape;
         let mut data = Vec::new();
-        while (data.len() as u64) < shape.data && self.passed < self.index.total {
-            let length = shape.chunk.min(self.index.total - self.passed);
+        while (data.len() as u64) < shape.data && self.consumed < self.index.total {
+            let length = shape.chunk.min(self.index.total - self.consumed);
             data.push(Position {
                 key: self.index.key(self.next)?,
                 level: 0,
@@ -162,7 +162,7 @@ impl Open {
                 length,
             });
             self.next += 1;
-            self.passed += length;
+            self.consumed += length;
             *offset += length;
         }
         if data.is_empty() {
@@ -272,8 +272,8 @@ mod tests {
                 match reader.step() {
                     Step::Stripe(stripe) => {
                         prop_assert_eq!(stripe.number, stripes);
-                        let wanted: Vec<_> = (1..=u64::from(parity)).map(|i| key(i, stripes)).collect();
-                        prop_assert_eq!(stripe.parity, wanted);
+                        let expected: Vec<_> = (1..=u64::from(parity)).map(|i| key(i, stripes)).collect();
+                        prop_assert_eq!(stripe.parity, expected);
                         prop_assert!(stripe.data.len() <= usize::from(data));
                         for position in stripe.data {
                             let offset = next * shape.chunk;
@@ -340,13 +340,13 @@ mod tests {
         };
         let limits = limits(4, 8);
         let (nodes, root) = build(100, limits.shape(format).unwrap()).unwrap();
-        let read_tree = |passed: &[u64]| {
+        let read_tree = |skipped: &[u64]| {
             let mut reader = TreeReader::new(&root, limits).unwrap();
             let (mut stripes, mut leaves) = (Vec::new(), 0);
             loop {
                 match reader.step() {
                     Step::Stripe(stripe) => stripes.push(stripe),
-                    Step::Index(Position { level: 1, .. }) if passed.contains(&leaves) => {
+                    Step::Index(Position { level: 1, .. }) if skipped.contains(&leaves) => {
                         reader.skip();
                         leaves += 1;
                     }
@@ -361,8 +361,8 @@ mod tests {
         let (whole, leaves) = read_tree(&[]);
         let (parts, _) = read_tree(&[0, 2]);
         assert!(leaves > 3 && parts.len() < whole.len());
-        let kept = |stripe: &&Stripe| parts.iter().any(|part| part.number == stripe.number);
-        assert_eq!(parts, whole.iter().filter(kept).cloned().collect::<Vec<_>>());
+        let remains = |stripe: &&Stripe| parts.iter().any(|part| part.number == stripe.number);
+        assert_eq!(parts, whole.iter().filter(remains).cloned().collect::<Vec<_>>());
         assert!(read_tree(&(0..leaves).collect::<Vec<_>>()).0.is_empty());
     }
 

@@ -4,7 +4,7 @@ use kad_core::{Content, ID_BYTES, ReplicaClass};
 
 use super::super::code::Code;
 use super::super::encryption::{self, Commitment};
-use super::{HEADER, MAX_CHUNK, MAX_LEVEL};
+use super::{HEADER_BYTES, MAX_CHUNK, MAX_LEVEL};
 
 /// The format of a stored file. By default its chunks are plain, without parity, and have all replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -26,8 +26,8 @@ impl Format {
     /// Bytes of an index node before its keys.
     pub(super) const fn header(self) -> usize {
         match self.commitment {
-            None => HEADER,
-            Some(_) => HEADER + encryption::COMMITMENT,
+            None => HEADER_BYTES,
+            Some(_) => HEADER_BYTES + encryption::COMMITMENT_BYTES,
         }
     }
 }
@@ -88,13 +88,13 @@ impl Shape {
     /// Bytes of file content in a full chunk: all, less the authentication tag if it is encrypted.
     pub(crate) const fn payload(self) -> u64 {
         match self.format.commitment {
-            Some(_) => self.chunk.saturating_sub(encryption::TAG as u64),
+            Some(_) => self.chunk.saturating_sub(encryption::TAG_BYTES as u64),
             None => self.chunk,
         }
     }
 
     /// Most children of an index node of a level.
-    pub(crate) const fn most_children(self, level: u8) -> u64 {
+    pub(crate) const fn max_children(self, level: u8) -> u64 {
         match level {
             0 | 1 => self.stripes * (self.data + self.parity),
             _ => self.fan_out,
@@ -138,7 +138,7 @@ pub(crate) mod tests {
     pub(crate) fn limits(chunk: u64, fan_out: u64) -> SizeLimits {
         SizeLimits {
             chunk,
-            index: HEADER as u64 + fan_out * ID_BYTES as u64,
+            index: HEADER_BYTES as u64 + fan_out * ID_BYTES as u64,
         }
     }
 
@@ -160,14 +160,14 @@ pub(crate) mod tests {
             "the capacity of the highest level does not overflow"
         );
         assert_eq!(of_network(1024), Some(shape(1024, 31)));
-        assert_eq!(of_network(HEADER + 2 * ID_BYTES), Some(shape(78, 2)));
-        assert_eq!(of_network(HEADER + 2 * ID_BYTES - 1), None);
+        assert_eq!(of_network(HEADER_BYTES + 2 * ID_BYTES), Some(shape(78, 2)));
+        assert_eq!(of_network(HEADER_BYTES + 2 * ID_BYTES - 1), None);
         assert_eq!(shape(u64::MAX, 3).capacity(4), u64::MAX);
     }
 
     #[test]
     fn codes_and_encryption_reduce_the_keys_that_fit_into_an_index_node() {
-        let commitment = Some(Commitment([7; encryption::COMMITMENT]));
+        let commitment = Some(Commitment([7; encryption::COMMITMENT_BYTES]));
         let code = Some(Code::new(10, 6).unwrap());
         let erasure_coded = SizeLimits::of_network(64 * 1024)
             .shape(Format {
@@ -178,8 +178,8 @@ pub(crate) mod tests {
         assert_eq!(
             (
                 erasure_coded.stripes,
-                erasure_coded.most_children(1),
-                erasure_coded.most_children(2)
+                erasure_coded.max_children(1),
+                erasure_coded.max_children(2)
             ),
             (119, 1904, 1919)
         );
@@ -192,7 +192,7 @@ pub(crate) mod tests {
                 ..Format::default()
             })
             .unwrap();
-        assert_eq!((both.payload(), both.most_children(2)), (61_424, 1918));
+        assert_eq!((both.payload(), both.max_children(2)), (61_424, 1918));
         let widest = Some(Code::new(128, 128).unwrap());
         let widest = SizeLimits::of_network(64 * 1024)
             .shape(Format {
@@ -212,7 +212,7 @@ pub(crate) mod tests {
             .unwrap();
         assert_eq!((odd.chunk, odd.stripes), (1022, 1));
         assert_eq!(
-            SizeLimits::of_network(HEADER + 16 * ID_BYTES - 1).shape(Format {
+            SizeLimits::of_network(HEADER_BYTES + 16 * ID_BYTES - 1).shape(Format {
                 code,
                 ..Format::default()
             }),
@@ -230,12 +230,12 @@ pub(crate) mod tests {
         };
         let shape = SizeLimits {
             chunk: 10,
-            index: (HEADER + 11 * ID_BYTES) as u64,
+            index: (HEADER_BYTES + 11 * ID_BYTES) as u64,
         }
         .shape(format)
         .unwrap();
         assert_eq!(
-            (shape.stripes, shape.most_children(1), shape.most_children(2)),
+            (shape.stripes, shape.max_children(1), shape.max_children(2)),
             (2, 10, 11)
         );
         for (total, children) in [(1, 3), (10, 3), (11, 4), (30, 5), (31, 8), (60, 10)] {

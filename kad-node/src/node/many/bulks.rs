@@ -6,29 +6,29 @@ use super::Numbered;
 
 /// Bytes of records in one batch. The caller is notified of each batch when it is stored: every 1.4 seconds over an
 /// uplink of 6 Mbit/s.
-const MAX_BULK_BYTES: usize = 1 << 20;
+const MAX_BATCH_BYTES: usize = 1 << 20;
 
 /// Sorts records by key, and starts a new batch at each region boundary and where the limits of a query are reached.
-pub(super) fn bulks(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>> {
+pub(super) fn batches(mut records: Vec<Numbered>, bits: u8) -> Vec<Vec<Numbered>> {
     records.sort_by_key(|(_, record)| record.key());
     let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
-    let mut bulks: Vec<Vec<Numbered>> = Vec::new();
+    let mut batches: Vec<Vec<Numbered>> = Vec::new();
     let (mut current, mut bytes) = (None, 0);
     for (position, record) in records {
         bytes += record.as_bytes().len();
-        match bulks.last_mut() {
-            Some(bulk)
-                if current == Some(region(&record)) && bulk.len() < MAX_BULK && bytes <= MAX_BULK_BYTES =>
+        match batches.last_mut() {
+            Some(batch)
+                if current == Some(region(&record)) && batch.len() < MAX_BULK && bytes <= MAX_BATCH_BYTES =>
             {
-                bulk.push((position, record));
+                batch.push((position, record));
             }
             _ => {
                 (current, bytes) = (Some(region(&record)), record.as_bytes().len());
-                bulks.push(vec![(position, record)]);
+                batches.push(vec![(position, record)]);
             }
         }
     }
-    bulks
+    batches
 }
 
 #[cfg(test)]
@@ -56,20 +56,20 @@ mod tests {
             bits in 0_u8..7,
         ) {
             let records: Vec<_> = sizes.iter().zip(0..).map(|(size, number)| record(number, *size)).collect();
-            let cut = bulks(records, bits);
+            let cut = batches(records, bits);
             let mut seen: Vec<u64> = cut.iter().flatten().map(|(position, _)| *position).collect();
             seen.sort_unstable();
             prop_assert_eq!(seen, (0..sizes.len() as u64).collect::<Vec<_>>());
             let region = |record: &Record| Prefix::new(record.key().to_limbs()[0], bits);
-            let bytes = |bulk: &[Numbered]| -> usize { bulk.iter().map(|(_, record)| record.as_bytes().len()).sum() };
-            for bulk in &cut {
-                prop_assert!(!bulk.is_empty() && bulk.len() <= MAX_BULK);
-                prop_assert!(bytes(bulk) <= MAX_BULK_BYTES);
-                prop_assert!(bulk.iter().all(|(_, record)| region(record) == region(&bulk[0].1)));
+            let bytes = |batch: &[Numbered]| -> usize { batch.iter().map(|(_, record)| record.as_bytes().len()).sum() };
+            for batch in &cut {
+                prop_assert!(!batch.is_empty() && batch.len() <= MAX_BULK);
+                prop_assert!(bytes(batch) <= MAX_BATCH_BYTES);
+                prop_assert!(batch.iter().all(|(_, record)| region(record) == region(&batch[0].1)));
             }
             for pair in cut.windows(2) {
                 let next = &pair[1][0].1;
-                let is_full = pair[0].len() == MAX_BULK || bytes(&pair[0]) + next.as_bytes().len() > MAX_BULK_BYTES;
+                let is_full = pair[0].len() == MAX_BULK || bytes(&pair[0]) + next.as_bytes().len() > MAX_BATCH_BYTES;
                 prop_assert!(is_full || region(&pair[0][0].1) != region(next), "the batch could have been longer");
             }
         }

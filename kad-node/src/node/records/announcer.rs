@@ -30,7 +30,11 @@ impl Announcer {
         lifetime: Duration,
     ) -> Self {
         let is_self = provider.public() == node.inner.keypair.public() && !node.is_client();
-        let address = if is_self { node.reachable_at().await } else { None };
+        let address = if is_self {
+            node.external_address().await
+        } else {
+            None
+        };
         let with_address = address.and_then(|address| announce(&address, payload).ok());
         let announced = match with_address {
             Some(announced) if announced.len() <= MAX_PROVIDER_PAYLOAD => announced,

@@ -141,9 +141,9 @@ fn a_validator_chooses_only_between_a_valid_record_and_a_newer_version() {
 }
 
 /// Panics for all values except "fine".
-struct Brittle;
+struct Panicking;
 
-impl Validator for Brittle {
+impl Validator for Panicking {
     fn admit(&self, record: &Record) -> Result<(), Refusal> {
         assert_eq!(record.value(), "fine", "another value");
         Ok(())
@@ -156,7 +156,11 @@ impl Validator for Brittle {
 
 #[test]
 fn a_panic_of_the_validator_is_a_refusal() {
-    let policy = Policy::new(rules(), Registered(Some(Arc::new(Brittle))), DenyList::default());
+    let policy = Policy::new(
+        rules(),
+        Registered(Some(Arc::new(Panicking))),
+        DenyList::default(),
+    );
     let (fine, held, newer) = (version(1, 3, b"fine"), version(1, 1, b"x"), version(1, 2, b"y"));
     for _ in 0..2 {
         let refusal = policy.admit(&newer).unwrap_err();
@@ -169,17 +173,17 @@ fn a_panic_of_the_validator_is_a_refusal() {
 
 #[test]
 fn refused_records_are_remembered_up_to_a_limit() {
-    let mut unwanted = Unwanted::default();
-    for mark in (0..2 * MAX_UNWANTED as u128).flat_map(|mark| [mark, mark]) {
-        unwanted.insert(mark, FOREVER);
+    let mut refused = RefusedRecords::default();
+    for mark in (0..2 * MAX_REFUSED as u128).flat_map(|mark| [mark, mark]) {
+        refused.insert(mark, FOREVER);
     }
     assert_eq!(
-        (unwanted.marks.len(), unwanted.order.len()),
-        (MAX_UNWANTED, MAX_UNWANTED)
+        (refused.marks.len(), refused.order.len()),
+        (MAX_REFUSED, MAX_REFUSED)
     );
-    let last = 2 * MAX_UNWANTED as u128 - 1;
-    assert!(!unwanted.has(0, NOW) && unwanted.has(last, NOW));
+    let last = 2 * MAX_REFUSED as u128 - 1;
+    assert!(!refused.has(0, NOW) && refused.has(last, NOW));
     // The latest time counts.
-    unwanted.insert(last, NOW);
-    assert!(!unwanted.has(last, NOW));
+    refused.insert(last, NOW);
+    assert!(!refused.has(last, NOW));
 }
