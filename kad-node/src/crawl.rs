@@ -1,7 +1,7 @@
 //! Crawls of the whole network: its nodes, their latency, and the contents of their routing tables.
 //!
 //! A crawl begins at the contacts of a node, and asks each node that it learns of for its contacts, bucket by bucket
-//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `tally.rs` counts the contents of the
+//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `bucket_counts.rs` counts the contents of the
 //! routing tables, and `report.rs` computes the result.
 //!
 //! Each request is a [`Command::Ask`](kad_core::Command::Ask) and subject to the dial limits of lookups. In global
@@ -9,11 +9,11 @@
 //! address is slow. If many contacts that only one node has named do not answer, its other contacts are not asked, as
 //! it may direct crawlers at a victim. Nodes that were not asked are counted as [`unknown`](Crawl::unknown).
 
+mod bucket_counts;
 mod crawler;
 pub(crate) mod full_table;
 mod report;
 mod table_dump;
-mod tally;
 #[cfg(test)]
 mod tests;
 

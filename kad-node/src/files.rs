@@ -54,21 +54,21 @@
 //! ([`FileOptions::pin`]), or any other that pins the file ([`Files::pin`]).
 //! [`FetchOptions::repair`] and [`Files::repair`] restore missing replicas on request.
 
-mod chunks;
+mod chunk_store;
 mod code;
 mod download;
 mod encryption;
 mod error;
+mod fetcher;
 mod get;
 pub mod holdings;
+mod local_tree;
+mod maintenance;
 mod options;
-mod part;
+mod partial_file;
 pub mod pinned;
 mod put;
 mod reference;
-mod repair;
-mod stripe;
-mod survey;
 mod tend;
 #[cfg(test)]
 mod tests;

@@ -1,14 +1,15 @@
 //! The [`Node`] handle, through which an application uses a running node.
 
-mod answers;
+mod announcer;
 mod connect;
+mod external_address;
 mod locate;
 mod many;
 mod mutable;
 mod proxy;
-mod reach;
 mod records;
-mod seen;
+mod results;
+mod version_cache;
 mod watch;
 mod write;
 
@@ -28,7 +29,6 @@ use kad_store::Reader;
 use tokio::sync::watch::Receiver;
 use tokio::sync::{broadcast, oneshot};
 
-pub use self::answers::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
 pub(crate) use self::connect::Applications;
 pub use self::connect::{ConnectError, Destination};
 pub use self::locate::NodeAddresses;
@@ -36,7 +36,8 @@ pub use self::many::{KeyOutcome, ManyReport};
 pub use self::mutable::MutableOptions;
 pub use self::proxy::ProxyError;
 pub use self::records::topic_key;
-pub(crate) use self::seen::VersionCache;
+pub use self::results::{Closest, Mutable, PeerContacts, Pong, Provider, Stored, Value};
+pub(crate) use self::version_cache::VersionCache;
 pub use self::watch::{Change, Watch, WatchOptions};
 pub use self::write::PutOptions;
 use crate::connectivity::role::Reachability;

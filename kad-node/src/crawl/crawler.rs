@@ -13,8 +13,8 @@ use std::time::Duration;
 use kad_core::{Contact, NodeId, QueryError};
 
 use super::CrawlProgress;
+use super::bucket_counts::{BucketCounts, Mentions, add_mention};
 use super::table_dump::TableDump;
-use super::tally::{BucketCounts, Mentions, add_mention};
 
 /// Requests without an answer after which an address is given up, as for contacts of the routing table.
 const ATTEMPTS: u8 = 2;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use kad_core::AddressGroups;
 use kad_net::WireAddress;
 
+use super::bucket_counts::BucketCount;
 use super::crawler::{Crawler, KnownNode, State};
-use super::tally::BucketCount;
 
 /// The number of address groups that are listed, largest first.
 pub const MAX_GROUPS: usize = 20;

@@ -7,8 +7,8 @@ use futures::{FutureExt as _, StreamExt as _};
 use kad_core::Key;
 use kad_core::record::Content;
 
-use super::chunks::{ChunkStore, get_with_retries};
-use super::stripe::{FetchedStripe, Fetcher};
+use super::chunk_store::{ChunkStore, get_with_retries};
+use super::fetcher::{FetchedStripe, Fetcher};
 use super::tree::{IndexError, Shape, Step, TreeReader};
 use super::{FetchedFile, GetFileError, Plan};
 use crate::Value;

@@ -5,11 +5,11 @@ use std::path::Path;
 use kad_net::WireAddress;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::chunks::ChunkStore;
+use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
 use super::encryption::{Cipher, Commitment};
-use super::part::{PartialContent, PartialFile};
-use super::stripe::{Fetcher, Maintenance};
+use super::fetcher::{Fetcher, Maintenance};
+use super::partial_file::{PartialContent, PartialFile};
 use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress, Reference};
 
 impl<A: WireAddress> Files<'_, A> {

@@ -18,7 +18,7 @@ use kad_net::WireAddress;
 use kad_store::{Reader, Scan, StoreError};
 
 pub use self::directory::{Forgotten, Holdings, HoldingsError};
-use super::survey::LocalTree;
+use super::local_tree::LocalTree;
 use super::tree::{SizeLimits, children};
 use super::{Code, Files};
 use crate::clock::unix_now;

@@ -10,7 +10,7 @@ use kad_core::{Key, UnixTime};
 use kad_net::WireAddress;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::chunks::{ChunkStore, put_with_retries};
+use super::chunk_store::{ChunkStore, put_with_retries};
 use super::encryption::Cipher;
 use super::tree::{Format, IndexNode, Shape, SizeLimits, TreeBuilder};
 use super::{Code, FileOptions, Files, Plan, Progress, PutFileError, Secret, StoredFile};

@@ -8,9 +8,9 @@
 use kad_core::Key;
 use kad_net::WireAddress;
 
-use super::chunks::ChunkStore;
+use super::chunk_store::ChunkStore;
 use super::download::{Download, Root};
-use super::stripe::{Fetcher, Maintenance};
+use super::fetcher::{Fetcher, Maintenance};
 use super::{FetchOptions, FetchedFile, Files, GetFileError, Plan, Progress};
 
 impl<A: WireAddress> Files<'_, A> {

@@ -8,15 +8,15 @@
 //! region takes forty. In simulations of 150 and 1,000 nodes, reads in the order of the keys took 3.3 and 2.3 requests
 //! each, and 3.6 and 2.2 in random order.
 
-mod bulks;
+mod batches;
 
 use futures::stream::{self, StreamExt as _};
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Command, Key, Keypair, Kind, Read, Record, RecordError, outcome};
 use kad_net::WireAddress;
 
-use self::bulks::batches;
-use super::records::Announcer;
+use self::batches::batches;
+use super::announcer::Announcer;
 use super::write::WriteOutcome;
 use super::{Node, PutOptions, Stored, Value};
 use crate::NodeError;

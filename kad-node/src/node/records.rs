@@ -1,12 +1,10 @@
 //! Storing and reading values and provider announcements.
 
-mod announcer;
-
 use kad_core::record::immutable_key;
 use kad_core::{Command, Content, Holder, Key, Keypair, Kind, NodeId, QueryStats, Read, Record, outcome};
 use kad_net::wire::announcement::announced;
 
-pub(super) use self::announcer::Announcer;
+use super::announcer::Announcer;
 use super::{Node, Provider, PutOptions, Stored, Value};
 use crate::clock::unix_now;
 use crate::{NodeError, Refusal};

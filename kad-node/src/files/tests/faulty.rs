@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kad_core::record::{Content, immutable_key};
 use kad_core::{Key, QueryError, QueryId, QueryStats, UnixTime};
 
-use crate::files::chunks::ChunkStore;
+use crate::files::chunk_store::ChunkStore;
 use crate::{NodeError, PutOptions, Stored, Value};
 
 #[derive(Default)]

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::super::encryption::tests::secret;
-use super::super::stripe::Maintenance;
+use super::super::fetcher::Maintenance;
 use super::super::{Code, Repair, tend};
 use super::*;
 

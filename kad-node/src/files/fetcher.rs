@@ -9,9 +9,9 @@ use kad_core::Key;
 use kad_core::record::{Content, immutable_key};
 use tokio::sync::Semaphore;
 
-use super::chunks::{ChunkStore, get_with_retries, is_transient};
+use super::chunk_store::{ChunkStore, get_with_retries, is_transient};
 use super::code::shard_length;
-use super::part::PartialContent;
+use super::partial_file::PartialContent;
 use super::tree::{Position, Shape, Stripe};
 use super::{Code, FetchedFile, GetFileError, Plan, Repair};
 use crate::{NodeError, Value};

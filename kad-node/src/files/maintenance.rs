@@ -8,8 +8,8 @@ use kad_core::UnixTime;
 use kad_core::record::{Content, immutable_key};
 
 use super::Repaired;
-use super::chunks::{ChunkStore, put_with_retries};
-use super::stripe::{Fetcher, Maintenance};
+use super::chunk_store::{ChunkStore, put_with_retries};
+use super::fetcher::{Fetcher, Maintenance};
 use super::tree::{Format, Stripe};
 use crate::NodeError;
 
