@@ -69,7 +69,7 @@ mod partial_file;
 pub mod pinned;
 mod put;
 mod reference;
-mod tend;
+mod repair;
 #[cfg(test)]
 mod tests;
 pub mod tree;

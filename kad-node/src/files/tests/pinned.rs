@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use super::super::encryption::tests::secret;
 use super::super::fetcher::Maintenance;
-use super::super::{Code, Repair, tend};
+use super::super::{Code, Repair, repair};
 use super::*;
 
 /// Chunks of 32 bytes in stripes of four data and two parity chunks, two stripes per index node.
@@ -25,7 +25,7 @@ async fn store(map: &Map, encrypted: bool, code: Option<Code>, length: u64) -> S
 
 async fn pin(map: &Map, key: Key) -> Result<FetchedFile, GetFileError> {
     let maintenance = Maintenance::Pin(Repair::default());
-    tend::maintain(map, plan(), key, FetchOptions::default(), maintenance, |_| ()).await
+    repair::maintain(map, plan(), key, FetchOptions::default(), maintenance, |_| ()).await
 }
 
 fn all(map: &Map) -> HashSet<Key> {
@@ -41,7 +41,7 @@ async fn all_records_of_any_file_are_pinned_without_its_secret() {
             let stored = store(&map, encrypted, code, length).await;
             let mut seen = Vec::new();
             let maintenance = Maintenance::Pin(Repair::default());
-            let pinned = tend::maintain(
+            let pinned = repair::maintain(
                 &map,
                 plan(),
                 stored.key,
@@ -133,7 +133,7 @@ async fn an_encrypted_file_is_repaired_without_its_secret_and_not_pinned() {
         .unwrap();
     map.values.lock().unwrap().remove(&lost);
     let maintenance = Maintenance::Repair(Repair::default());
-    let repaired = tend::maintain(
+    let repaired = repair::maintain(
         &map,
         plan(),
         stored.key,
@@ -168,7 +168,7 @@ async fn files_that_are_too_large_or_missing_are_reported_before_anything_is_pin
     for length in [20, 500] {
         let stored = store(&map, false, None, length).await;
         let maintenance = Maintenance::Pin(Repair::default());
-        let error = tend::maintain(
+        let error = repair::maintain(
             &map,
             plan(),
             stored.key,
