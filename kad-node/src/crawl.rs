@@ -1,8 +1,8 @@
 //! Crawls of the whole network: its nodes, their latency, and the contents of their routing tables.
 //!
 //! A crawl begins at the contacts of a node, and asks each node that it learns of for its contacts, bucket by bucket
-//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `bucket_counts.rs` counts the contents of the
-//! routing tables, and `report.rs` computes the result.
+//! (`table_dump.rs`). `crawler.rs` chooses the next request without sending it, `bucket_counts.rs` counts the contents
+//! of the routing tables, and `report.rs` computes the result.
 //!
 //! Each request is a [`Command::Ask`](kad_core::Command::Ask) and subject to the dial limits of lookups. In global
 //! scope, only a few unverified nodes of an address group are dialled at a time, so a crawl of many nodes at one
@@ -96,8 +96,8 @@ impl<A: kad_net::WireAddress> Node<A> {
         self.crawl_until(options, std::future::pending(), |_| {}).await
     }
 
-    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `progress` is called after
-    /// each request.
+    /// Like [`crawl`](Self::crawl), but returns a partial result as soon as `stop` completes. `progress` is called
+    /// after each request.
     ///
     /// # Errors
     /// As for [`crawl`](Self::crawl).
@@ -130,8 +130,8 @@ impl<A: kad_net::WireAddress> Node<A> {
     }
 }
 
-/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler` has the
-/// partial result.
+/// Sends the requests of a crawl, `parallel` at a time, until it is complete. If the future is dropped, `crawler` has
+/// the partial result.
 pub(crate) async fn run_crawler<A, F>(
     crawler: &mut Crawler<A>,
     parallel: usize,

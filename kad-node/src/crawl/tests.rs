@@ -228,15 +228,15 @@ fn a_node_that_stops_answering_during_the_crawl_counts_as_alive() {
 fn a_node_that_has_moved_is_found_at_one_of_its_first_three_addresses() {
     let mut crawler = new_crawler([contact(1, 1), contact(2, 20)]);
     let (referrer, moved) = (crawler.next().unwrap(), crawler.next().unwrap());
-    let addresses = (20..30).map(|index| contact(2, index));
+    let addresses = (20..30).map(|address| contact(2, address));
     // Only the first answer of a node with a contact counts, so ten nodes name it.
     crawler.on_contacts(referrer, Vec::new(), Duration::from_millis(1));
     let mut referrers: Vec<_> = (0..10).map(|n| contact(10 + n, 10 + n as u32)).collect();
     let mut announce = |crawler: &mut Crawler<u32>, addresses: Vec<Contact<u32>>| {
-        for index in addresses {
+        for contact in addresses {
             let referrer = referrers.pop().expect("one for each address");
             let dump = TableDump::new(referrer);
-            crawler.on_contacts(dump, vec![index], Duration::from_millis(1));
+            crawler.on_contacts(dump, vec![contact], Duration::from_millis(1));
         }
     };
     let mut addresses: Vec<_> = addresses.collect();

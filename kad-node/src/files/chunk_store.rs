@@ -39,8 +39,8 @@ pub(super) trait ChunkStore: Sync {
     /// Whether this node has pinned the value with this key.
     fn is_pinned(&self, key: Key) -> impl Future<Output = bool> + Send;
 
-    /// Pins a value whose replicas expire at `expires`, until then and at least for `ttl`. The node republishes it after
-    /// half of `ttl` or of the time until `expires`, whichever is shorter.
+    /// Pins a value whose replicas expire at `expires`, until then and at least for `ttl`. The node republishes it
+    /// after half of `ttl` or of the time until `expires`, whichever is shorter.
     fn pin(
         &self,
         content: Content,
@@ -125,8 +125,8 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     retry(retry_delay, || chunks.put(content, value, options), |_| false).await
 }
 
-/// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value that a
-/// tree names, `None` is retried too.
+/// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value
+/// that a tree names, `None` is retried too.
 pub(super) async fn get_with_retries(
     chunks: &impl ChunkStore,
     key: Key,

@@ -1,8 +1,8 @@
 //! Lists and removes pins, on a running node or in a data directory.
 //!
-//! The store marks the node's own (pinned) records, but not which of them form a file. That follows from the records: a file is
-//! the tree below an index node that no other index node names. So files are found however they were stored, with
-//! [`Files::pin`] or [`FileOptions::pin`](crate::files::FileOptions::pin).
+//! The store marks the node's own (pinned) records, but not which of them form a file. That follows from the records: a
+//! file is the tree below an index node that no other index node names. So files are found however they were stored,
+//! with [`Files::pin`] or [`FileOptions::pin`](crate::files::FileOptions::pin).
 //!
 //! This module does not use the network. A running node can count the replicas of a [`Holding`] with
 //! [`Node::census`](crate::Node::census) for its sample of keys.

@@ -20,7 +20,7 @@ use crate::private;
 /// The longest target name, in bytes, that the name of its partial file repeats. File systems allow names of 255 bytes.
 const MAX_NAME: usize = 200;
 
-/// Digits of the file's key in the name of a partial file, which tell two files for one target apart.
+/// Digits of the file's key in the name of a partial file, which distinguish two files for one target.
 const KEY_DIGITS: usize = 16;
 
 /// A partial file, `NAME.KEY.partial` in the directory of the target. It stays on disk when it is dropped, unless it is

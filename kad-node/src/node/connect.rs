@@ -134,20 +134,6 @@ impl Applications {
         }
     }
 
-    /// Connects to a peer at the addresses that the lookup and mDNS have found.
-    async fn connect(
-        &self,
-        to: NodeId,
-        found: &KnownAddresses,
-        protocol: Protocol,
-    ) -> Result<Connection, quic::ConnectError> {
-        let hints = self.hints(&to, found);
-        let transport = &self.transport;
-        transport
-            .connect_with_hints(to, &found.peer_record, &hints, protocol)
-            .await
-    }
-
     /// Dials the mDNS addresses of a peer. If it answers, the transport tries that address first, as firewalls
     /// evidently let the connection pass.
     async fn dial_neighbour(&self, id: &NodeId) {
@@ -227,30 +213,27 @@ impl Node<QuicAddress> {
         protocol: Protocol,
     ) -> Result<Connection, ConnectError> {
         let Destination { id: peer, address } = peer.into();
-        let applications = self.applications()?;
-        if peer == self.id() {
-            return Err(quic::ConnectError::Ourselves.into());
-        }
-        let known = applications.peer_records().get(&peer, Instant::now());
-        if let Some(found) = &known {
-            match applications.connect(peer, found, protocol.clone()).await {
+        let applications = self.applications_for(peer)?;
+        let cached = applications.peer_records().get(&peer, Instant::now());
+        if let Some(found) = &cached {
+            match self.dial(applications, peer, found, &protocol).await {
                 Err(quic::ConnectError::Unreachable { reason }) => {
                     tracing::debug!(%peer, reason, "the cached peer record does not help; reading it again");
                 }
-                result => return Ok(self.monitor(applications, result?)),
+                result => return Ok(result?),
             }
         }
         applications.peer_records().remove(&peer);
-        let mut lookup = std::pin::pin!(self.resolve(applications, peer));
+        let mut lookup = std::pin::pin!(self.resolve(peer));
         let ping = std::pin::pin!(self.ping_first_address(peer, address));
         let found = match select(ping, &mut lookup).await {
             Either::Left((Some(contact), _)) => {
                 let found = KnownAddresses::at(contact);
-                match applications.connect(peer, &found, protocol.clone()).await {
+                match self.dial(applications, peer, &found, &protocol).await {
                     Err(quic::ConnectError::Unreachable { reason }) => {
                         tracing::debug!(%peer, reason, "the peer answers, but a connection to this address fails");
                     }
-                    result => return Ok(self.monitor(applications, result?)),
+                    result => return Ok(result?),
                 }
                 lookup.await?
             }
@@ -262,21 +245,29 @@ impl Node<QuicAddress> {
                 _ => return Err(error),
             },
         };
-        let connection = applications.connect(peer, &found, protocol).await;
+        let connection = self.dial(applications, peer, &found, &protocol).await;
         if connection.is_err() {
             // Do not cache addresses that do not work.
             applications.peer_records().remove(&peer);
         }
-        Ok(self.monitor(applications, connection?))
+        Ok(connection?)
     }
 
-    /// Reads the peer record of a connected peer again while there is no path to it.
-    fn monitor(&self, applications: &Applications, connection: Connection) -> Connection {
-        let peer = connection.peer();
+    /// Connects to a peer at the addresses that were found, and monitors the path to it.
+    async fn dial(
+        &self,
+        applications: &Applications,
+        peer: NodeId,
+        found: &KnownAddresses,
+        protocol: &Protocol,
+    ) -> Result<Connection, quic::ConnectError> {
+        let (transport, hints) = (&applications.transport, applications.hints(&peer, found));
+        let connecting = transport.connect_with_hints(peer, &found.peer_record, &hints, protocol.clone());
+        let connection = connecting.await?;
         if applications.monitored().insert(peer) {
             tokio::spawn(monitor(Arc::downgrade(&self.inner), peer, connection.path()));
         }
-        connection
+        Ok(connection)
     }
 
     /// The peer record of a peer, at most a minute old. [`connect`](Self::connect) reads it by itself; call this before
@@ -286,11 +277,7 @@ impl Node<QuicAddress> {
     /// [`ConnectError::NotFound`] if no record of this peer is found, [`ConnectError::Stopped`] if its record says that
     /// it has stopped.
     pub async fn peer_record(&self, peer: NodeId) -> Result<PeerRecord<QuicAddress>, ConnectError> {
-        let applications = self.applications()?;
-        if peer == self.id() {
-            return Err(quic::ConnectError::Ourselves.into());
-        }
-        Ok(self.resolve(applications, peer).await?.peer_record)
+        Ok(self.resolve(peer).await?.peer_record)
     }
 
     /// Accepts the connections that peers open for this protocol, until the listener is dropped.
@@ -304,6 +291,15 @@ impl Node<QuicAddress> {
     fn applications(&self) -> Result<&Applications, ConnectError> {
         let applications = self.inner.transport.applications.as_ref();
         applications.ok_or(ConnectError::NoQuic)
+    }
+
+    /// As [`Self::applications`], unless `peer` is this node.
+    fn applications_for(&self, peer: NodeId) -> Result<&Applications, ConnectError> {
+        let applications = self.applications()?;
+        if peer == self.id() {
+            return Err(quic::ConnectError::Ourselves.into());
+        }
+        Ok(applications)
     }
 
     /// The peer, once it has answered at the first known address: the given one, or that of a contact. A lookup adds
@@ -341,11 +337,8 @@ impl Node<QuicAddress> {
     }
 
     /// The addresses of a peer, from the cache or from a lookup.
-    async fn resolve(
-        &self,
-        applications: &Applications,
-        peer: NodeId,
-    ) -> Result<KnownAddresses, ConnectError> {
+    async fn resolve(&self, peer: NodeId) -> Result<KnownAddresses, ConnectError> {
+        let applications = self.applications_for(peer)?;
         if let Some(known) = applications.peer_records().get(&peer, Instant::now()) {
             return Ok(known);
         }
@@ -398,7 +391,7 @@ async fn monitor(node: Weak<Inner<QuicAddress>>, peer: NodeId, mut path: watch::
         };
         applications.peer_records().remove(&peer);
         // A failed lookup is repeated in the next round.
-        if let Ok(found) = node.resolve(applications, peer).await {
+        if let Ok(found) = node.resolve(peer).await {
             let hints = applications.hints(&peer, &found);
             let transport = &applications.transport;
             transport.update_peer_record(peer, &found.peer_record, &hints);
