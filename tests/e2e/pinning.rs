@@ -365,7 +365,7 @@ fn wrong_use_of_pin_is_explained_in_one_sentence() {
     ])
     .failure(2);
     assert!(
-        sentence.contains("4096 files are the most") && sentence.contains("none of them"),
+        sentence.contains("4096 files are the most") && sentence.contains("none was added"),
         "{sentence}"
     );
     assert_eq!(

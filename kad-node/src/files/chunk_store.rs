@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kad_core::record::Content;
 use kad_core::{Key, Kind, QueryError, Record, UnixTime};
 use kad_net::WireAddress;
+use tracing::Instrument as _;
 
 use super::ATTEMPTS;
 use crate::clock::unix_now;
@@ -122,7 +123,9 @@ pub(super) async fn put_with_retries<C: ChunkStore>(
     options: PutOptions,
     retry_delay: Duration,
 ) -> Result<Stored<C::Address>, NodeError> {
-    retry(retry_delay, || chunks.put(content, value, options), |_| false).await
+    retry(retry_delay, || chunks.put(content, value, options), |_| false)
+        .instrument(tracing::debug_span!("put"))
+        .await
 }
 
 /// [`ChunkStore::get`] with up to [`ATTEMPTS`] attempts, if the error is transient. If `must_exist`, as for a value
@@ -134,7 +137,9 @@ pub(super) async fn get_with_retries(
     retry_delay: Duration,
 ) -> Result<Option<Value>, NodeError> {
     let is_missing = |found: &Option<Value>| must_exist && found.is_none();
-    retry(retry_delay, || chunks.get(key), is_missing).await
+    retry(retry_delay, || chunks.get(key), is_missing)
+        .instrument(tracing::debug_span!("get", %key))
+        .await
 }
 
 async fn retry<T, F: Future<Output = Result<T, NodeError>>>(

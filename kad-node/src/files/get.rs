@@ -39,7 +39,7 @@ impl<A: WireAddress> Files<'_, A> {
     /// Fetches the file with this key or [`Reference`] to a path. The file appears there once it is complete and
     /// flushed to disk, and atomically replaces an existing one.
     ///
-    /// Until then it is `NAME.KEY.partial` in the same directory, with the first 16 digits of its key. If an attempt fails
+    /// Until then it is `NAME.KEY.part` in the same directory, with the first 16 digits of its key. If an attempt fails
     /// or is interrupted, that file remains and the next attempt with the same key and path resumes it: it verifies
     /// chunks that are there instead of fetching them again. A file that replaces another also removes the partial
     /// files that interrupted attempts left for the same path under other keys.

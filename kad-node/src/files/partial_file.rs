@@ -23,7 +23,7 @@ const MAX_NAME: usize = 200;
 /// Digits of the file's key in the name of a partial file, which distinguish two files for one target.
 const KEY_DIGITS: usize = 16;
 
-/// A partial file, `NAME.KEY.partial` in the directory of the target. It stays on disk when it is dropped, unless it is
+/// A partial file, `NAME.KEY.part` in the directory of the target. It stays on disk when it is dropped, unless it is
 /// empty.
 #[derive(Debug)]
 pub(super) struct PartialFile {
