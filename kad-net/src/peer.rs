@@ -38,12 +38,12 @@ use tokio::sync::mpsc;
 
 use self::connect::Connector;
 use self::endpoint::PeerSetup;
-use self::reachability::service::{Driver, Start, seed};
+use self::reachability::service::{Service, Start, seed};
 use self::reachability::{Reach, ReachConfig};
 use self::session::PeerSessions;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
-use self::virtual_socket::{Carrier, Dialler};
+use self::virtual_socket::{EndpointFactory, VirtualSocket};
 use crate::mutex::Mutex;
 use crate::nat::relay::RelayStats;
 use crate::quic::address::is_virtual;
@@ -69,7 +69,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) connector: Connector,
     /// Limits the paths that peers opened.
     pub(crate) paths: Arc<FairSemaphore>,
-    /// See [`Carrier::endpoint`] and [`Dialler::relayed`]; empty once the transport is closed.
+    /// See [`VirtualSocket::endpoint`] and [`EndpointFactory::relayed`]; empty once the transport is closed.
     endpoints: Mutex<Vec<Endpoint>>,
 }
 
@@ -85,12 +85,12 @@ impl PeerNetwork {
         alive: &TaskToken,
     ) -> io::Result<Arc<Self>> {
         let (sideband, setup) = (&hooks.sideband, PeerSetup::new(&transport.setup));
-        let endpoint = Carrier::endpoint(&transport.setup, &setup, sideband.clone())?;
-        let dialler = Dialler::new(&transport.setup, &setup, sideband.clone());
-        let relayed = dialler.relayed()?;
+        let endpoint = VirtualSocket::endpoint(&transport.setup, &setup, sideband.clone())?;
+        let factory = EndpointFactory::new(&transport.setup, &setup, sideband.clone());
+        let relayed = factory.relayed()?;
         let (local, limits) = (transport.local, &transport.limits);
         let network = Arc::new(Self {
-            sessions: PeerSessions::new(local, limits, transport.tasks.token(), dialler),
+            sessions: PeerSessions::new(local, limits, transport.tasks.token(), factory),
             paths: FairSemaphore::new(limits.connections),
             transport: transport.clone(),
             setup,
@@ -103,7 +103,7 @@ impl PeerNetwork {
         let _ = hooks.network.set(Arc::downgrade(&network));
         tokio::spawn(accept::listen(transport.clone(), endpoint, alive.clone()));
         connect::begin(&network, &config);
-        let driver = Driver::new(Start {
+        let driver = Service::new(Start {
             network: network.clone(),
             alive: alive.clone(),
             config,
@@ -185,11 +185,11 @@ impl Extension for Hooks {
 
     fn transmitting(&self, to: IpAddr) {
         // A dialled host or a proven address is noted in `contacting`: an answer to a forged address proves nothing.
-        self.sideband.note_again(to);
+        self.sideband.refresh_contacted(to);
     }
 
     fn contacting(&self, host: IpAddr) {
-        self.sideband.note(host);
+        self.sideband.mark_contacted(host);
     }
 
     fn handshake_started(&self, from: SocketAddr) -> bool {
@@ -206,11 +206,11 @@ impl Extension for Hooks {
             from,
             is_unsolicited,
         } = inbound;
-        let id = tls::server_name(&connection).and_then(|name| ConnectionId::of_name(&name));
+        let id = tls::server_name(&connection).and_then(|name| ConnectionId::from_name(&name));
         if let Some(id) = id {
             if let Some(alive) = network.transport.tasks.token() {
                 tokio::spawn(async move {
-                    session::accept::accept_carrier(&network, connection, peer, id).await;
+                    session::accept::accept_connection(&network, connection, peer, id).await;
                     drop(alive);
                 });
             }
@@ -218,11 +218,11 @@ impl Extension for Hooks {
         }
         if !is_virtual(from.ip()) {
             self.sideband.report_connection(from, is_unsolicited);
-            self.sideband.note(from.ip());
+            self.sideband.mark_contacted(from.ip());
         }
         if tls::is_of_applications(&connection) {
             let path = connect::inbound_path(&network, from);
-            session::accept::accepted(&network, connection, peer, path);
+            session::accept::accept_path(&network, connection, peer, path);
             return None;
         }
         if is_virtual(from.ip()) {
@@ -236,13 +236,13 @@ impl Extension for Hooks {
 
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
-            network.reach.link_dialled(host);
+            network.reach.on_dialled(host);
         }
     }
 
     fn disconnected(&self) {
         if let Some(network) = self.network() {
-            network.reach.link_ended();
+            network.reach.on_disconnected();
         }
     }
 }

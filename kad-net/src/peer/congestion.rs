@@ -11,48 +11,48 @@ use std::time::Instant;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
 /// Builds one controller for each path. The number counts the paths of a connection.
-pub(crate) struct PerPath(pub(crate) Arc<AtomicU64>);
+pub(crate) struct PerPathFactory(pub(crate) Arc<AtomicU64>);
 
-impl ControllerFactory for PerPath {
+impl ControllerFactory for PerPathFactory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
-        Box::new(OnPath {
+        Box::new(PerPathCubic {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
-            began: now,
+            started: now,
             path: self.0.load(Ordering::Relaxed),
-            paths: self.0.clone(),
+            path_counter: self.0.clone(),
             in_flight: 0,
-            left_behind: 0,
+            in_flight_on_old_paths: 0,
             mtu,
         })
     }
 }
 
 /// CUBIC for one path after another. Packets of earlier paths have no effect.
-struct OnPath {
+struct PerPathCubic {
     cubic: Box<dyn Controller>,
-    began: Instant,
+    started: Instant,
     path: u64,
-    paths: Arc<AtomicU64>,
+    path_counter: Arc<AtomicU64>,
     /// Unacknowledged bytes.
     in_flight: u64,
     /// Those of earlier paths, until the first acknowledgement on this one.
-    left_behind: u64,
+    in_flight_on_old_paths: u64,
     mtu: u16,
 }
 
-impl OnPath {
-    fn look(&mut self, now: Instant) {
-        let path = self.paths.load(Ordering::Relaxed);
+impl PerPathCubic {
+    fn restart_on_new_path(&mut self, now: Instant) {
+        let path = self.path_counter.load(Ordering::Relaxed);
         if path != self.path {
             self.cubic = Arc::new(CubicConfig::default()).build(now, self.mtu);
-            (self.path, self.began, self.left_behind) = (path, now, self.in_flight);
+            (self.path, self.started, self.in_flight_on_old_paths) = (path, now, self.in_flight);
         }
     }
 }
 
-impl Controller for OnPath {
+impl Controller for PerPathCubic {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        self.look(now);
+        self.restart_on_new_path(now);
         self.in_flight += bytes;
         self.cubic.on_sent(now, bytes, last_packet_number);
     }
@@ -65,10 +65,10 @@ impl Controller for OnPath {
         app_limited: bool,
         rtt: &quinn_proto::RttEstimator,
     ) {
-        self.look(now);
-        if sent >= self.began {
+        self.restart_on_new_path(now);
+        if sent >= self.started {
             // QUIC takes older packets for lost now.
-            self.left_behind = 0;
+            self.in_flight_on_old_paths = 0;
             self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
         }
     }
@@ -79,8 +79,8 @@ impl Controller for OnPath {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        self.look(now);
-        if sent >= self.began {
+        self.restart_on_new_path(now);
+        if sent >= self.started {
             self.cubic
                 .on_congestion_event(now, sent, is_persistent, lost_bytes);
         }
@@ -92,8 +92,8 @@ impl Controller for OnPath {
     }
 
     fn window(&self) -> u64 {
-        match self.paths.load(Ordering::Relaxed) == self.path {
-            true => self.cubic.window() + self.left_behind,
+        match self.path_counter.load(Ordering::Relaxed) == self.path {
+            true => self.cubic.window() + self.in_flight_on_old_paths,
             false => self.cubic.initial_window() + self.in_flight,
         }
     }
@@ -105,11 +105,11 @@ impl Controller for OnPath {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             cubic: self.cubic.clone_box(),
-            began: self.began,
+            started: self.started,
             path: self.path,
-            paths: self.paths.clone(),
+            path_counter: self.path_counter.clone(),
             in_flight: self.in_flight,
-            left_behind: self.left_behind,
+            in_flight_on_old_paths: self.in_flight_on_old_paths,
             mtu: self.mtu,
         })
     }

@@ -46,7 +46,7 @@ use super::reachability::circuits::RelayNotification;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
-use super::session::path::{Path, PathKind};
+use super::session::path::{PathInfo, PathKind};
 use crate::mutex::Mutex;
 use crate::nat::rate_limit::TargetLimiter;
 use crate::quic::address::{QuicAddress, canonical};
@@ -54,7 +54,7 @@ use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
 /// Concurrent requests of peers about candidates. Full: refused as busy.
-const MAX_ASKED: usize = 64;
+const MAX_EXCHANGES: usize = 64;
 
 /// Addresses of a peer from third parties. Its own record could name any address in the reader's network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(crate) struct Connector {
     dials: Mutex<TargetLimiter>,
     attempts: Mutex<TargetLimiter>,
     punch_backoff: Mutex<PunchBackoff>,
-    asked: Arc<Semaphore>,
+    exchanges: Arc<Semaphore>,
     /// Counts changes of the local network.
     changes: watch::Sender<u64>,
     /// The NAT mapping behaviour in tests.
@@ -94,7 +94,7 @@ impl Connector {
             dials: Mutex::new(dial_limiter()),
             attempts: Mutex::new(attempt_limiter()),
             punch_backoff: Mutex::default(),
-            asked: Arc::new(Semaphore::new(MAX_ASKED)),
+            exchanges: Arc::new(Semaphore::new(MAX_EXCHANGES)),
             changes: watch::Sender::new(0),
             #[cfg(test)]
             class: Mutex::default(),
@@ -110,7 +110,7 @@ impl Connector {
     }
 
     /// The node moved from a private network to the internet, where third parties need protection.
-    pub(crate) fn went_public(&self) {
+    pub(crate) fn enter_public_scope(&self) {
         self.public.store(true, Ordering::Relaxed);
     }
 
@@ -158,18 +158,18 @@ pub(crate) fn begin(network: &Arc<PeerNetwork>, config: &ReachConfig) {
 }
 
 /// A path that a peer has opened from this address.
-pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> Path {
+pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> PathInfo {
     if let Some(circuit) = network.connector.circuits.of(from) {
         return circuit.path(network, false);
     }
-    Path {
+    PathInfo {
         // The worst direct kind until the peer reports its own, so that no stream moves to it and back.
         kind: PathKind::Punched,
         relay: None,
         remote: canonical(from),
         dialled: false,
         why: "punched through; the peer dialled".into(),
-        keep: None,
+        resources: None,
     }
 }
 
@@ -181,9 +181,9 @@ pub(crate) async fn connect(
     hints: &AddressHints,
     protocol: Protocol,
 ) -> Result<Connection, ConnectError> {
-    let guard = network.sessions.with(to)?;
+    let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
-    let connection = guard.session().begin(protocol)?;
+    let connection = guard.session().new_connection(protocol)?;
     let mut pending = dialer::begin(network, to, peer_record, hints)?;
     tokio::select! {
         biased;

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use quinn::{ClientConfig, MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TransportConfig, VarInt};
 
-use super::congestion::PerPath;
+use super::congestion::PerPathFactory;
 use super::session::windows::STREAM_WINDOW;
-use super::sideband::inboxes::ACCEPTING;
+use super::sideband::inboxes::SERVER_ENDPOINT;
 use crate::quic::endpoint::{
     CONNECTION_WINDOW, CRYPTO_BUFFER, DATAGRAM_BUFFER, INITIAL_RTT, RandomIds, SEND_WINDOW, Setup,
 };
@@ -27,28 +27,28 @@ pub(crate) struct PeerSetup {
 impl PeerSetup {
     pub(crate) fn new(setup: &Setup) -> Self {
         let mut path = ClientConfig::new(setup.application_tls.clone());
-        path.transport_config(Arc::new(application_transport()));
+        path.transport_config(Arc::new(path_transport()));
         path.token_store(Arc::new(NoneTokenStore));
-        path.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(ACCEPTING)).first()));
+        path.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(SERVER_ENDPOINT)).first()));
         let mut server = setup.server.clone();
-        server.transport_config(Arc::new(data_transport(Arc::default())));
+        server.transport_config(Arc::new(application_transport(Arc::default())));
         Self { path, server }
     }
 }
 
 /// The QUIC configuration of paths at the dialling end.
-fn application_transport() -> TransportConfig {
+fn path_transport() -> TransportConfig {
     let mut config = TransportConfig::default();
     config
-        .max_concurrent_bidi_streams(FIRST_STREAMS.into())
+        .max_concurrent_bidi_streams(PATH_STREAMS.into())
         .max_concurrent_uni_streams(0u32.into())
         .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER))
         .datagram_send_buffer_size(DATAGRAM_BUFFER)
         .stream_receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW))
         .send_window(SEND_WINDOW)
-        .max_idle_timeout(Some(VarInt::from_u32(APPLICATION_IDLE_MS).into()))
-        .keep_alive_interval(Some(APPLICATION_KEEP_ALIVE))
+        .max_idle_timeout(Some(VarInt::from_u32(PATH_IDLE_TIMEOUT_MS).into()))
+        .keep_alive_interval(Some(PATH_KEEP_ALIVE))
         .crypto_buffer_size(CRYPTO_BUFFER)
         .initial_rtt(INITIAL_RTT)
         .mtu_discovery_config(Some(MtuDiscoveryConfig::default()));
@@ -56,39 +56,39 @@ fn application_transport() -> TransportConfig {
 }
 
 /// The configuration of connections that change their path. `paths` counts their paths.
-pub(crate) fn data_transport(paths: Arc<AtomicU64>) -> TransportConfig {
-    let mut config = application_transport();
+pub(crate) fn application_transport(paths: Arc<AtomicU64>) -> TransportConfig {
+    let mut config = path_transport();
     config
-        .max_concurrent_bidi_streams(DATA_STREAMS.into())
-        .max_concurrent_uni_streams(DATA_STREAMS.into())
+        .max_concurrent_bidi_streams(APPLICATION_STREAMS.into())
+        .max_concurrent_uni_streams(APPLICATION_STREAMS.into())
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .receive_window(VarInt::from_u32(STREAM_WINDOW))
-        .send_window(DATA_SEND_WINDOW)
-        .max_idle_timeout(Some(VarInt::from_u32(DATA_IDLE_MS).into()))
-        .keep_alive_interval(Some(DATA_KEEP_ALIVE))
-        .congestion_controller_factory(Arc::new(PerPath(paths)));
+        .send_window(APPLICATION_SEND_WINDOW)
+        .max_idle_timeout(Some(VarInt::from_u32(APPLICATION_IDLE_TIMEOUT_MS).into()))
+        .keep_alive_interval(Some(APPLICATION_KEEP_ALIVE))
+        .congestion_controller_factory(Arc::new(PerPathFactory(paths)));
     config
 }
 
 /// Streams that a peer may open on a dialled path.
-const FIRST_STREAMS: u32 = 64;
+const PATH_STREAMS: u32 = 64;
 
 /// Idle timeout of a path in milliseconds: three keep-alives. The smaller value of both ends applies, so that of the
 /// dialling end.
-const APPLICATION_IDLE_MS: u32 = 15_000;
+const PATH_IDLE_TIMEOUT_MS: u32 = 15_000;
 
 /// Keep-alive interval of the dialling end. NATs keep a UDP mapping for at least 30 s.
-const APPLICATION_KEEP_ALIVE: Duration = Duration::from_secs(5);
+const PATH_KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// Streams that a peer may open: a quarter more than it uses, as quinn grants new ones only in steps of an eighth.
-const DATA_STREAMS: u32 = 80;
+const APPLICATION_STREAMS: u32 = 80;
 
 /// Unacknowledged bytes kept for one peer.
-const DATA_SEND_WINDOW: u64 = 2 * 1024 * 1024;
+const APPLICATION_SEND_WINDOW: u64 = 2 * 1024 * 1024;
 
 /// Idle timeout in milliseconds of connections that change their path. The session ends them earlier if they have no
 /// path.
-const DATA_IDLE_MS: u32 = 180_000;
+const APPLICATION_IDLE_TIMEOUT_MS: u32 = 180_000;
 
 /// Keep-alive interval of such connections. The path has keep-alives of its own.
-const DATA_KEEP_ALIVE: Duration = Duration::from_secs(30);
+const APPLICATION_KEEP_ALIVE: Duration = Duration::from_secs(30);

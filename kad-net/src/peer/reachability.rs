@@ -39,13 +39,13 @@ pub struct Reach {
     network_report: watch::Sender<NetworkReport>,
     local_network: Mutex<LocalNetwork>,
     /// Wakes the service after a change of addresses or connections.
-    news: Notify,
+    wakeup: Notify,
     /// Whether newly dialled nodes are asked at once.
-    eager: AtomicBool,
+    is_eager: AtomicBool,
     /// Whether this node is in a private network, as far as it knows.
-    private: AtomicBool,
+    is_private: AtomicBool,
     /// Set by `presume_reachable`, until the service has seen it.
-    alone: AtomicBool,
+    presumes_reachable: AtomicBool,
     sessions: Sessions,
 }
 
@@ -54,11 +54,11 @@ impl Reach {
         Self {
             network_report: watch::Sender::new(NetworkReport::new(role)),
             local_network: Mutex::default(),
-            news: Notify::new(),
-            eager: AtomicBool::new(false),
+            wakeup: Notify::new(),
+            is_eager: AtomicBool::new(false),
             // Until the service knows more.
-            private: AtomicBool::new(true),
-            alone: AtomicBool::new(false),
+            is_private: AtomicBool::new(true),
+            presumes_reachable: AtomicBool::new(false),
             sessions: Sessions::new(),
         }
     }
@@ -89,20 +89,20 @@ impl Reach {
     /// Makes this node the first of its network, as [`ReachConfig::alone`] does at the start: it is a server until
     /// checks show that it is unreachable, or its network changes. Has no effect with a fixed role.
     pub fn presume_reachable(&self) {
-        self.alone.store(true, Ordering::Relaxed);
-        self.news.notify_one();
+        self.presumes_reachable.store(true, Ordering::Relaxed);
+        self.wakeup.notify_one();
     }
 
     /// A pooled connection has ended.
-    pub(crate) fn link_ended(&self) {
-        self.news.notify_one();
+    pub(crate) fn on_disconnected(&self) {
+        self.wakeup.notify_one();
     }
 
     /// This node has dialled a host.
-    pub(crate) fn link_dialled(&self, host: IpAddr) {
-        let leaves = self.private.load(Ordering::Relaxed) && Scope::Global.admits_host(host);
-        if leaves || self.eager.load(Ordering::Relaxed) {
-            self.news.notify_one();
+    pub(crate) fn on_dialled(&self, host: IpAddr) {
+        let leaves = self.is_private.load(Ordering::Relaxed) && Scope::Global.admits_host(host);
+        if leaves || self.is_eager.load(Ordering::Relaxed) {
+            self.wakeup.notify_one();
         }
     }
 
@@ -113,7 +113,7 @@ impl Reach {
 
     fn update(&self, update: impl FnOnce(&mut LocalNetwork)) {
         update(&mut self.local_network.lock());
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     fn local_network(&self) -> LocalNetwork {

@@ -34,13 +34,13 @@ use kad_core::{NodeId, Source};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use self::connection::{ConnectError, Connection, ConnectionError, Protocol, State};
+use self::connection::{ConnectError, Connection, ConnectionError, ConnectionState, Protocol};
 use self::header::{Answer, ConnectionId, Header};
-use self::path::{Path, PathReport};
+use self::path::{PathInfo, PathReport};
 use crate::quic::error::code;
 
 pub(crate) use self::all::PeerSessions;
-pub(crate) use self::paths::LivePath;
+pub(crate) use self::paths::Path;
 pub(crate) use self::windows::Window;
 
 use self::windows::Windows;
@@ -54,10 +54,10 @@ pub(crate) const MAX_CONNECTIONS: usize = 32;
 const MAX_PATHS: usize = 8;
 
 /// Two dials in opposite directions within this time count as simultaneous, as in the pool.
-const SIMULTANEOUS: Duration = Duration::from_secs(2);
+const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(2);
 
 /// The best path, if there is one.
-pub(crate) type Best = watch::Receiver<Option<Arc<LivePath>>>;
+pub(crate) type Best = watch::Receiver<Option<Arc<Path>>>;
 
 /// The session with one peer.
 pub(crate) struct PeerSession {
@@ -66,23 +66,23 @@ pub(crate) struct PeerSession {
     inbound: Option<(Source, Instant)>,
     pub(crate) all: Arc<PeerSessions>,
     inner: Mutex<Inner>,
-    best: watch::Sender<Option<Arc<LivePath>>>,
+    best: watch::Sender<Option<Arc<Path>>>,
     report: watch::Sender<PathReport>,
     needs_path: watch::Sender<bool>,
     healthy: watch::Sender<bool>,
     /// The flow-control windows of its connections.
     pub(crate) windows: Windows,
     /// The peer has asked for a connection.
-    connected: Notify,
+    connection_added: Notify,
     /// Wakes the maintenance task.
-    news: Notify,
+    wakeup: Notify,
 }
 
 struct Inner {
-    paths: Vec<Arc<LivePath>>,
+    paths: Vec<Arc<Path>>,
     /// Paths so far; the number of the next one.
-    numbered: u64,
-    connections: HashMap<ConnectionId, Arc<State>>,
+    path_counter: u64,
+    connections: HashMap<ConnectionId, Arc<ConnectionState>>,
     /// Guards of tasks that connect or search for a path.
     guards: usize,
     pathless_since: Option<Instant>,
@@ -103,20 +103,20 @@ impl SessionGuard {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.0.inner.lock().guards -= 1;
-        self.0.news.notify_one();
+        self.0.wakeup.notify_one();
     }
 }
 
 impl PeerSession {
-    fn new(peer: NodeId, caller: Option<Source>, all: Arc<PeerSessions>) -> Arc<Self> {
+    fn new(peer: NodeId, source: Option<Source>, all: Arc<PeerSessions>) -> Arc<Self> {
         Arc::new(Self {
             peer,
-            inbound: caller.map(|caller| (caller, Instant::now())),
-            windows: all.windows.of_another(),
+            inbound: source.map(|source| (source, Instant::now())),
+            windows: all.windows.for_new_peer(),
             all,
             inner: Mutex::new(Inner {
                 paths: Vec::new(),
-                numbered: 0,
+                path_counter: 0,
                 connections: HashMap::new(),
                 guards: 0,
                 pathless_since: None,
@@ -124,11 +124,11 @@ impl PeerSession {
                 ended: false,
             }),
             best: watch::Sender::new(None),
-            report: watch::Sender::new(PathReport::of_none("no path yet: looking for one", 0)),
+            report: watch::Sender::new(PathReport::without_path("no path yet: looking for one", 0)),
             needs_path: watch::Sender::new(false),
             healthy: watch::Sender::new(false),
-            connected: Notify::new(),
-            news: Notify::new(),
+            connection_added: Notify::new(),
+            wakeup: Notify::new(),
         })
     }
 
@@ -169,7 +169,7 @@ impl PeerSession {
 
     /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
     /// closed.
-    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, path: Path) -> bool {
+    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, path: PathInfo) -> bool {
         let Some(alive) = self.all.token() else {
             connection.close(code::SHUTDOWN, b"");
             return false;
@@ -177,15 +177,16 @@ impl PeerSession {
         let dialled = path.dialled;
         let live = {
             let mut inner = self.inner.lock();
-            inner.drop_dead();
-            let full = inner.paths.len() >= MAX_PATHS && !inner.make_room(self.best.borrow().as_ref());
+            inner.remove_closed_paths();
+            let full =
+                inner.paths.len() >= MAX_PATHS && !inner.evict_unused_path(self.best.borrow().as_ref());
             if inner.ended || full {
                 drop(inner);
                 connection.close(code::BUSY, b"");
                 return false;
             }
-            inner.numbered += 1;
-            let live = Arc::new(LivePath::new(connection, path, inner.numbered));
+            inner.path_counter += 1;
+            let live = Arc::new(Path::new(connection, path, inner.path_counter));
             inner.paths.push(live.clone());
             live
         };
@@ -193,15 +194,15 @@ impl PeerSession {
             tokio::spawn(accept::report_kind(live.clone(), alive.clone()));
         }
         tokio::spawn(accept::serve(self.clone(), live, alive));
-        self.news.notify_one();
+        self.wakeup.notify_one();
         // The caller may use it at once.
-        self.choose();
+        self.select_path();
         true
     }
 
     /// A path died or became unused.
     pub(crate) fn wake(&self) {
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// The local network has changed. All paths are suspect, so that any new one is preferred.
@@ -209,15 +210,15 @@ impl PeerSession {
         for path in &self.inner.lock().paths {
             path.mark_suspect();
         }
-        self.choose();
+        self.select_path();
     }
 
     /// Adds a connection, which needs a path from now on. Dropping it closes it at both ends.
     ///
     /// # Errors
     /// [`ConnectError::TooMany`], [`ConnectError::Closed`].
-    pub(crate) fn begin(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
-        let state = self.take_in(self.all.draw_id(), protocol, true)?;
+    pub(crate) fn new_connection(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
+        let state = self.insert_connection(self.all.new_connection_id(), protocol, true)?;
         Ok(Connection::new(state))
     }
 
@@ -239,13 +240,13 @@ impl PeerSession {
         tokio::spawn(state.clone().run(alive, None));
         loop {
             let path = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
-                path = some_path(&mut best) => path,
+                error = ended_with(&mut ended) => return Err(ConnectError::from_end(error)),
+                path = wait_for_path(&mut best) => path,
             };
             let answer = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
+                error = ended_with(&mut ended) => return Err(ConnectError::from_end(error)),
                 // Repeated over the better path; the id shows that it is the same connection.
-                () = another_path(&mut best, &path) => continue,
+                () = wait_for_other_path(&mut best, &path) => continue,
                 answer = tokio::time::timeout(deadline, accept::ask(&path, &header)) => answer,
             };
             let Ok(answer) = answer else {
@@ -254,7 +255,7 @@ impl PeerSession {
                     continue;
                 }
                 // The peer may have accepted it, and has to learn that it is closed.
-                self.forget(state, ConnectionError::ClosedHere);
+                self.close_connection(state, ConnectionError::ClosedHere);
                 return Err(ConnectError::Unreachable {
                     reason: "the peer did not answer when it was asked for a connection".to_owned(),
                 });
@@ -264,7 +265,7 @@ impl PeerSession {
                     state.is_accepted.store(true, Relaxed);
                     return match tokio::time::timeout(deadline, state.quic()).await {
                         Ok(Ok(_)) => Ok(()),
-                        Ok(Err(error)) => Err(ConnectError::of_end(error)),
+                        Ok(Err(error)) => Err(ConnectError::from_end(error)),
                         Err(_) => Err(ConnectError::Unreachable {
                             reason: "the peer was reached, but no connection was made".to_owned(),
                         }),
@@ -279,37 +280,37 @@ impl PeerSession {
                     ConnectError::Busy
                 }
                 Err(_) => {
-                    self.news.notify_one();
-                    another_path(&mut best, &path).await;
+                    self.wakeup.notify_one();
+                    wait_for_other_path(&mut best, &path).await;
                     continue;
                 }
             };
-            self.forget(state, ConnectionError::ClosedHere);
+            self.close_connection(state, ConnectionError::ClosedHere);
             return Err(error);
         }
     }
 
     /// The connection with this id.
-    pub(crate) fn connection(&self, id: &ConnectionId) -> Option<Arc<State>> {
+    pub(crate) fn connection(&self, id: &ConnectionId) -> Option<Arc<ConnectionState>> {
         self.inner.lock().connections.get(id).cloned()
     }
 
     /// The same, as soon as the peer has requested it.
-    pub(crate) async fn asked(&self, id: &ConnectionId) -> Arc<State> {
+    pub(crate) async fn wait_for_connection(&self, id: &ConnectionId) -> Arc<ConnectionState> {
         loop {
-            let connected = self.connected.notified();
-            tokio::pin!(connected);
+            let connection_added = self.connection_added.notified();
+            tokio::pin!(connection_added);
             // Enabled first, so that no notification is missed.
-            connected.as_mut().enable();
+            connection_added.as_mut().enable();
             if let Some(state) = self.connection(id) {
                 return state;
             }
-            connected.await;
+            connection_added.await;
         }
     }
 
     /// A peer requests a connection.
-    pub(crate) fn connected(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
+    pub(crate) fn on_connect_request(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
         if let Some(state) = self.connection(&id) {
             // Repeated over another path.
             return if !state.dialled && state.protocol == protocol {
@@ -322,7 +323,7 @@ impl PeerSession {
             return Answer::NotListening;
         };
         let is_closed = listener.is_closed();
-        let Ok(place) = listener.try_reserve_owned() else {
+        let Ok(permit) = listener.try_reserve_owned() else {
             return if is_closed {
                 Answer::NotListening
             } else {
@@ -332,10 +333,10 @@ impl PeerSession {
         let Some(alive) = self.all.token() else {
             return Answer::Busy;
         };
-        match self.take_in(id, protocol, false) {
+        match self.insert_connection(id, protocol, false) {
             Ok(state) => {
-                tokio::spawn(state.run(alive, Some(place)));
-                self.connected.notify_waiters();
+                tokio::spawn(state.run(alive, Some(permit)));
+                self.connection_added.notify_waiters();
                 Answer::Accepted
             }
             Err(_) => Answer::Busy,
@@ -343,7 +344,7 @@ impl PeerSession {
     }
 
     /// Ends and removes a connection.
-    pub(crate) fn forget(&self, state: &Arc<State>, error: ConnectionError) {
+    pub(crate) fn close_connection(&self, state: &Arc<ConnectionState>, error: ConnectionError) {
         state.end(error);
         let mut inner = self.inner.lock();
         let Some(known) = inner.connections.get(&state.id) else {
@@ -354,23 +355,23 @@ impl PeerSession {
         }
         inner.connections.remove(&state.id);
         drop(inner);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// The peer's node has shut down, so no other path leads to its connections.
     pub(crate) fn peer_has_shut_down(&self) {
         let connections: Vec<_> = self.inner.lock().connections.values().cloned().collect();
         for state in connections {
-            self.forget(&state, ConnectionError::ClosedByPeer);
+            self.close_connection(&state, ConnectionError::ClosedByPeer);
         }
     }
 
-    fn take_in(
+    fn insert_connection(
         self: &Arc<Self>,
         id: ConnectionId,
         protocol: Protocol,
         dialled: bool,
-    ) -> Result<Arc<State>, ConnectError> {
+    ) -> Result<Arc<ConnectionState>, ConnectError> {
         let mut inner = self.inner.lock();
         if inner.ended {
             return Err(ConnectError::Closed);
@@ -378,7 +379,7 @@ impl PeerSession {
         if inner.connections.len() >= MAX_CONNECTIONS || inner.connections.contains_key(&id) {
             return Err(ConnectError::TooMany);
         }
-        let state = State::new(id, protocol, dialled, self.clone());
+        let state = ConnectionState::new(id, protocol, dialled, self.clone());
         inner.connections.insert(id, state.clone());
         inner.unused_since = None;
         // Sent under the lock, so that the latest value is the last one.
@@ -389,7 +390,7 @@ impl PeerSession {
 }
 
 /// Waits for the best path. Never resolves once the session is dropped.
-pub(crate) async fn some_path(best: &mut Best) -> Arc<LivePath> {
+pub(crate) async fn wait_for_path(best: &mut Best) -> Arc<Path> {
     match best.wait_for(Option::is_some).await.map(|path| path.clone()) {
         Ok(Some(path)) => path,
         _ => std::future::pending().await,
@@ -397,8 +398,8 @@ pub(crate) async fn some_path(best: &mut Best) -> Arc<LivePath> {
 }
 
 /// Waits until the best path differs from this one, or none is left.
-pub(crate) async fn another_path(best: &mut Best, than: &LivePath) {
-    let other = |path: &Option<Arc<LivePath>>| path.as_ref().is_none_or(|path| path.number != than.number);
+pub(crate) async fn wait_for_other_path(best: &mut Best, than: &Path) {
+    let other = |path: &Option<Arc<Path>>| path.as_ref().is_none_or(|path| path.number != than.number);
     if best.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
     }

@@ -34,13 +34,13 @@ use quinn::udp::{RecvMeta, Transmit};
 use tokio::sync::mpsc;
 
 pub(crate) use self::packet::{Packet, PunchKey, Side};
-pub(crate) use self::punches::{Heard, Punches};
+pub(crate) use self::punches::{PunchEvent, PunchReceiver};
 
 use self::inboxes::Inboxes;
 use self::krpc::{MAX_KRPC_QUEUED, is_krpc};
 use self::packet::{FIXED_BIT, MAX_PACKET};
-use self::punches::PendingPunches;
-use self::routes::{Relayed, Route};
+use self::punches::PunchTable;
+use self::routes::{Route, RouteTable};
 use crate::mutex::Mutex;
 use crate::nat::contacted::Contacted;
 use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId, Verdict};
@@ -55,7 +55,7 @@ const MAX_PROBES: usize = 256;
 
 /// A received probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Probed {
+pub(crate) struct ReceivedProbe {
     pub(crate) from: SocketAddr,
     pub(crate) nonce: [u8; 16],
     /// Whether this node had sent nothing to that host.
@@ -64,7 +64,7 @@ pub(crate) struct Probed {
 
 /// An inbound connection of an authenticated peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Called {
+pub(crate) struct AcceptedConnection {
     pub(crate) from: SocketAddr,
     /// Whether this node had sent nothing to that host before.
     pub(crate) is_unsolicited: bool,
@@ -72,7 +72,7 @@ pub(crate) struct Called {
 
 /// Sends and dispatches the packets that share the UDP port with the DHT transport.
 pub(crate) struct Sideband {
-    line: Arc<SocketCounters>,
+    counters: Arc<SocketCounters>,
     clock: Clock,
     /// For IPv4 and IPv6. The transport owns them, so that the port is free when it closes.
     sockets: [OnceLock<Weak<SendNow>>; 2],
@@ -82,38 +82,38 @@ pub(crate) struct Sideband {
     /// Hosts that this node has dialled, or that have proven their address.
     contacted: Mutex<Contacted>,
     relay: OnceLock<Mutex<Relay>>,
-    relayed: Arc<Relayed>,
-    awaited: Arc<PendingPunches>,
-    probed: mpsc::Sender<Probed>,
-    probes: Mutex<Option<mpsc::Receiver<Probed>>>,
-    called: mpsc::Sender<Called>,
-    calls: Mutex<Option<mpsc::Receiver<Called>>>,
+    routes: Arc<RouteTable>,
+    punches: Arc<PunchTable>,
+    probe_sender: mpsc::Sender<ReceivedProbe>,
+    probes: Mutex<Option<mpsc::Receiver<ReceivedProbe>>>,
+    connection_sender: mpsc::Sender<AcceptedConnection>,
+    connections: Mutex<Option<mpsc::Receiver<AcceptedConnection>>>,
     krpc: OnceLock<mpsc::Sender<(SocketAddr, Vec<u8>)>>,
     #[cfg(test)]
-    pub(crate) between: test_nat::TestNat,
+    pub(crate) test_nat: test_nat::TestNat,
 }
 
 impl Sideband {
-    pub(crate) fn new(line: Arc<SocketCounters>, clock: Clock) -> Self {
-        let (probed, probes) = mpsc::channel(MAX_PROBES);
-        let (called, calls) = mpsc::channel(MAX_PROBES);
+    pub(crate) fn new(counters: Arc<SocketCounters>, clock: Clock) -> Self {
+        let (probe_sender, probes) = mpsc::channel(MAX_PROBES);
+        let (connection_sender, connections) = mpsc::channel(MAX_PROBES);
         Self {
-            relayed: Arc::default(),
-            awaited: Arc::new(PendingPunches::default()),
-            inboxes: Inboxes::new(line.clone()),
-            line,
+            routes: Arc::default(),
+            punches: Arc::new(PunchTable::default()),
+            inboxes: Inboxes::new(counters.clone()),
+            counters,
             clock,
             sockets: [const { OnceLock::new() }; 2],
             quic_sockets: [const { OnceLock::new() }; 2],
             contacted: Mutex::default(),
             relay: OnceLock::new(),
-            probed,
+            probe_sender,
             probes: Mutex::new(Some(probes)),
-            called,
-            calls: Mutex::new(Some(calls)),
+            connection_sender,
+            connections: Mutex::new(Some(connections)),
             krpc: OnceLock::new(),
             #[cfg(test)]
-            between: test_nat::TestNat::default(),
+            test_nat: test_nat::TestNat::default(),
         }
     }
 
@@ -121,8 +121,8 @@ impl Sideband {
         self.clock.now()
     }
 
-    pub(crate) const fn relayed(&self) -> &Arc<Relayed> {
-        &self.relayed
+    pub(crate) const fn routes(&self) -> &Arc<RouteTable> {
+        &self.routes
     }
 
     /// The transport has opened a socket. The first one of each address family is used. `quic` sends batches.
@@ -137,8 +137,8 @@ impl Sideband {
     /// Takes what is not for the DHT transport out of a received batch. Returns the bytes that remain.
     pub(crate) fn received(&self, batch: &mut [u8], meta: &RecvMeta) -> usize {
         let from = meta.addr;
-        if !self.lets_in(from) {
-            self.line.count(Count::Stray);
+        if !self.accepts(from) {
+            self.counters.count(Count::Stray);
             return 0;
         }
         if self.inboxes.take(from, batch, meta.stride, meta.ecn) {
@@ -146,12 +146,12 @@ impl Sideband {
         }
         demux::extract(batch, meta.stride, |datagram| {
             if datagram[0] & FIXED_BIT == 0 {
-                self.take(from, datagram);
+                self.handle_packet(from, datagram);
                 return true;
             }
             if let Some(krpc) = self.krpc.get().filter(|_| is_krpc(datagram)) {
                 if krpc.try_send((canonical(from), datagram.to_vec())).is_err() {
-                    self.line.count(Count::Overflow);
+                    self.counters.count(Count::Overflow);
                 }
                 return true;
             }
@@ -209,7 +209,7 @@ impl Sideband {
         if let Some(size) = packet.write(&mut bytes) {
             self.transmit(to, &bytes[..size]);
         } else {
-            self.line.count(Count::Lost);
+            self.counters.count(Count::Lost);
         }
     }
 
@@ -221,24 +221,24 @@ impl Sideband {
 
     /// Whether a packet from there is accepted.
     #[cfg(not(test))]
-    pub(crate) const fn lets_in(&self, _: SocketAddr) -> bool {
+    pub(crate) const fn accepts(&self, _: SocketAddr) -> bool {
         true
     }
 
     /// Whether a packet from there is accepted; tests simulate NATs here.
     #[cfg(test)]
-    pub(crate) fn lets_in(&self, from: SocketAddr) -> bool {
-        self.between.lets_in(from, self.has_contacted(from.ip()))
+    pub(crate) fn accepts(&self, from: SocketAddr) -> bool {
+        self.test_nat.accepts(from, self.has_contacted(from.ip()))
     }
 
     /// This node contacts a host, or a peer has proven its address there.
-    pub(crate) fn note(&self, host: IpAddr) {
+    pub(crate) fn mark_contacted(&self, host: IpAddr) {
         let now = self.now();
         self.contacted.lock().note(now, host);
     }
 
     /// Another packet leaves for a host; it counts only if the host was contacted before.
-    pub(crate) fn note_again(&self, host: IpAddr) {
+    pub(crate) fn refresh_contacted(&self, host: IpAddr) {
         let now = self.now();
         self.contacted.lock().note_again(now, host);
     }
@@ -247,23 +247,28 @@ impl Sideband {
     /// relay, and those from the other end arrive from that address. It ends when dropped. `None` if there are too
     /// many, or one for this circuit exists.
     pub(crate) fn route(&self, relay: SocketAddr, session: SessionId) -> Option<Route> {
-        Relayed::route(&self.relayed, relay, session)
+        RouteTable::route(&self.routes, relay, session)
     }
 
     /// Receives the hole-punching packets of the other end of a circuit, from any address. `side` is that of this node.
     /// `None` if too many are expected, or those of this circuit already.
-    pub(crate) fn await_punches(&self, session: SessionId, key: PunchKey, side: Side) -> Option<Punches> {
-        PendingPunches::begin(&self.awaited, session, key, side)
+    pub(crate) fn await_punches(
+        &self,
+        session: SessionId,
+        key: PunchKey,
+        side: Side,
+    ) -> Option<PunchReceiver> {
+        PunchTable::begin(&self.punches, session, key, side)
     }
 
     /// Received probes. Only the first call returns them.
-    pub(crate) fn probes(&self) -> Option<mpsc::Receiver<Probed>> {
+    pub(crate) fn probes(&self) -> Option<mpsc::Receiver<ReceivedProbe>> {
         self.probes.lock().take()
     }
 
     /// Inbound connections. Only the first call returns them.
-    pub(crate) fn calls(&self) -> Option<mpsc::Receiver<Called>> {
-        self.calls.lock().take()
+    pub(crate) fn connections(&self) -> Option<mpsc::Receiver<AcceptedConnection>> {
+        self.connections.lock().take()
     }
 
     /// Datagrams of the Mainline DHT from now on. Only the first call returns them.
@@ -274,46 +279,50 @@ impl Sideband {
 
     /// Reports the first packet of a handshake.
     pub(crate) fn report_handshake(&self, from: SocketAddr) {
-        self.awaited.arriving(canonical(from));
+        self.punches.on_handshake(canonical(from));
     }
 
     /// Reports an inbound connection. `is_unsolicited` has to be determined before the first answer.
     pub(crate) fn report_connection(&self, from: SocketAddr, is_unsolicited: bool) {
         let from = canonical(from);
-        if self.called.try_send(Called { from, is_unsolicited }).is_err() {
-            self.line.count(Count::Overflow);
+        if self
+            .connection_sender
+            .try_send(AcceptedConnection { from, is_unsolicited })
+            .is_err()
+        {
+            self.counters.count(Count::Overflow);
         }
     }
 
     /// Handles a datagram that is not QUIC.
-    pub(crate) fn take(&self, from: SocketAddr, datagram: &[u8]) {
+    pub(crate) fn handle_packet(&self, from: SocketAddr, datagram: &[u8]) {
         let from = canonical(from);
         match Packet::parse(datagram) {
             Some(Packet::Relay {
                 session,
                 datagram: inner,
-            }) => match self.relayed.source(from, session) {
+            }) => match self.routes.source(from, session) {
                 Some(peer) => {
-                    self.line.count(Count::Relayed);
+                    self.counters.count(Count::Relayed);
                     self.inboxes.take(peer, inner, inner.len(), None);
                 }
                 None => self.forward(session, from, inner.len(), datagram),
             },
             Some(Packet::Punch { session, mac }) => {
-                self.line.count(self.awaited.take(session, mac, from));
+                self.counters.count(self.punches.take(session, mac, from));
             }
             Some(Packet::Probe { nonce }) => {
                 let is_unsolicited = !self.has_contacted(from.ip());
-                let probed = Probed {
+                let probe = ReceivedProbe {
                     from,
                     nonce,
                     is_unsolicited,
                 };
-                let taken = self.probed.try_send(probed).is_ok();
-                self.line
+                let taken = self.probe_sender.try_send(probe).is_ok();
+                self.counters
                     .count(if taken { Count::Probe } else { Count::Overflow });
             }
-            None => self.line.count(Count::Stray),
+            None => self.counters.count(Count::Stray),
         }
     }
 
@@ -325,45 +334,45 @@ impl Sideband {
             relay.forward(now, session, from, size)
         });
         if let Some(Verdict::Forward { to }) = verdict {
-            self.line.count(Count::Forwarded);
+            self.counters.count(Count::Forwarded);
             self.transmit(to, whole);
         } else {
-            self.line.count(Count::Stray);
+            self.counters.count(Count::Stray);
         }
     }
 
     /// Sends a datagram through the relay of its route.
     pub(crate) fn send_relayed(&self, virtual_address: SocketAddr, datagram: &[u8]) {
         if datagram.len() <= MAX_DATAGRAM
-            && let Some((relay, session)) = self.relayed.behind(virtual_address)
+            && let Some((relay, session)) = self.routes.resolve(virtual_address)
         {
             self.send(relay, Packet::Relay { session, datagram });
         } else {
-            self.line.count(Count::Lost);
+            self.counters.count(Count::Lost);
         }
     }
 
     /// Sends any datagram as [`send`](Self::send) does.
     pub(crate) fn transmit(&self, to: SocketAddr, bytes: &[u8]) {
         let to = canonical(to);
-        if self.line.is_silent() {
-            self.line.count(Count::Swallowed);
+        if self.counters.is_silent() {
+            self.counters.count(Count::Swallowed);
             return;
         }
         let socket = self.sockets[usize::from(to.is_ipv6())]
             .get()
             .and_then(Weak::upgrade);
         let Some(send_now) = socket.filter(|_| !is_virtual(to.ip())) else {
-            self.line.count(Count::Lost);
+            self.counters.count(Count::Lost);
             return;
         };
-        self.note(to.ip());
+        self.mark_contacted(to.ip());
         #[cfg(test)]
-        self.between.note(to, bytes);
+        self.test_nat.capture(to, bytes);
         match send_now(bytes, to) {
-            Ok(()) => self.line.sent(1, bytes.len()),
+            Ok(()) => self.counters.sent(1, bytes.len()),
             // A full buffer or another error equals a loss in the network.
-            Err(_) => self.line.count(Count::Lost),
+            Err(_) => self.counters.count(Count::Lost),
         }
     }
 }

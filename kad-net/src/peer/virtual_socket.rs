@@ -22,10 +22,10 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, UdpPoller};
 
-use super::endpoint::{PeerSetup, data_transport};
+use super::endpoint::{PeerSetup, application_transport};
 use super::sideband::Sideband;
-use super::sideband::inboxes::{ACCEPTING, Inbox, LONG};
-use super::sideband::routes::PEER;
+use super::sideband::inboxes::{Inbox, LONG_HEADER, SERVER_ENDPOINT};
+use super::sideband::routes::PEER_ADDRESS;
 use crate::quic::address::canonical;
 use crate::quic::endpoint::{ResetKey, Setup};
 
@@ -33,7 +33,7 @@ use crate::quic::endpoint::{ResetKey, Setup};
 const BATCHES: usize = 4;
 
 /// The socket of such an endpoint.
-pub(crate) struct Carrier {
+pub(crate) struct VirtualSocket {
     sideband: Arc<Sideband>,
     inbox: Arc<Inbox>,
     /// The destination of all packets of a client; a server sends to the address of the client.
@@ -42,7 +42,7 @@ pub(crate) struct Carrier {
     is_full: AtomicBool,
 }
 
-impl Carrier {
+impl VirtualSocket {
     /// The endpoint that accepts all connections of applications.
     pub(crate) fn endpoint(
         setup: &Setup,
@@ -51,7 +51,7 @@ impl Carrier {
     ) -> io::Result<Endpoint> {
         let socket = Self::new(sideband.inboxes().accepting.clone(), sideband, None);
         let server = Some(peers.server.clone());
-        setup.reset.endpoint_over(socket, server, Some(ACCEPTING))
+        setup.reset.endpoint_over(socket, server, Some(SERVER_ENDPOINT))
     }
 
     fn new(inbox: Arc<Inbox>, sideband: Arc<Sideband>, to: Option<SocketAddr>) -> Arc<Self> {
@@ -64,21 +64,24 @@ impl Carrier {
     }
 }
 
-impl AsyncUdpSocket for Carrier {
+impl AsyncUdpSocket for VirtualSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(Poller {
-            carrier: self,
-            waits: Vec::new(),
+            socket: self,
+            pollers: Vec::new(),
         })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let to = self.to.unwrap_or_else(|| canonical(transmit.destination));
-        let is_long = transmit.contents.first().is_some_and(|first| first & LONG != 0);
+        let is_long = transmit
+            .contents
+            .first()
+            .is_some_and(|first| first & LONG_HEADER != 0);
         let accepts = Arc::ptr_eq(&self.inbox, &self.sideband.inboxes().accepting);
         if accepts && !is_long {
             // Not during handshakes, which any node can begin.
-            self.inbox.0.lock().sent(to);
+            self.inbox.0.lock().on_sent(to);
         }
         let sent = self.sideband.send_quic(to, transmit);
         if sent.is_err() {
@@ -93,17 +96,17 @@ impl AsyncUdpSocket for Carrier {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut waiting = self.inbox.0.lock();
+        let mut queue = self.inbox.0.lock();
         let mut count = 0;
         for (buf, meta) in bufs.iter_mut().zip(meta).take(BATCHES) {
-            let Some(batch) = waiting.batches.pop_front() else {
+            let Some(batch) = queue.batches.pop_front() else {
                 break;
             };
-            waiting.bytes -= batch.datagrams.len();
+            queue.bytes -= batch.datagrams.len();
             let size = batch.datagrams.len().min(buf.len());
             buf[..size].copy_from_slice(&batch.datagrams[..size]);
             *meta = RecvMeta {
-                addr: self.to.map_or(batch.from, |_| PEER),
+                addr: self.to.map_or(batch.from, |_| PEER_ADDRESS),
                 len: size,
                 stride: batch.stride,
                 ecn: batch.ecn,
@@ -114,12 +117,12 @@ impl AsyncUdpSocket for Carrier {
         if count > 0 {
             return Poll::Ready(Ok(count));
         }
-        waiting.waker = Some(cx.waker().clone());
+        queue.waker = Some(cx.waker().clone());
         Poll::Pending
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        Ok(PEER)
+        Ok(PEER_ADDRESS)
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -140,7 +143,7 @@ impl AsyncUdpSocket for Carrier {
     }
 }
 
-impl fmt::Debug for Carrier {
+impl fmt::Debug for VirtualSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Carrier")
     }
@@ -150,25 +153,25 @@ impl fmt::Debug for Carrier {
 /// transport keeps its ports.
 #[derive(Debug)]
 struct Poller {
-    carrier: Arc<Carrier>,
-    waits: Vec<Pin<Box<dyn UdpPoller>>>,
+    socket: Arc<VirtualSocket>,
+    pollers: Vec<Pin<Box<dyn UdpPoller>>>,
 }
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waits.is_empty() {
-            if !self.carrier.is_full.swap(false, Ordering::AcqRel) {
+        if self.pollers.is_empty() {
+            if !self.socket.is_full.swap(false, Ordering::AcqRel) {
                 return Poll::Ready(Ok(()));
             }
             let families = [IpAddr::V4([0; 4].into()), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
             let sockets = families
                 .into_iter()
-                .filter_map(|ip| self.carrier.sideband.socket_for(ip));
-            self.waits = sockets.map(|socket| socket.create_io_poller()).collect();
+                .filter_map(|ip| self.socket.sideband.socket_for(ip));
+            self.pollers = sockets.map(|socket| socket.create_io_poller()).collect();
         }
-        self.waits
+        self.pollers
             .retain_mut(|socket| socket.as_mut().poll_writable(cx).is_pending());
-        match self.waits.is_empty() {
+        match self.pollers.is_empty() {
             true => Poll::Ready(Ok(())),
             false => Poll::Pending,
         }
@@ -176,13 +179,13 @@ impl UdpPoller for Poller {
 }
 
 /// Dials connections that change their path.
-pub(crate) struct Dialler {
+pub(crate) struct EndpointFactory {
     sideband: Arc<Sideband>,
     reset: ResetKey,
     client: ClientConfig,
 }
 
-impl Dialler {
+impl EndpointFactory {
     pub(crate) fn new(setup: &Setup, peers: &PeerSetup, sideband: Arc<Sideband>) -> Self {
         Self {
             sideband,
@@ -199,76 +202,68 @@ impl Dialler {
             .inboxes()
             .open()
             .ok_or(io::ErrorKind::QuotaExceeded)?;
-        let carrier = Carrier::new(inbox, self.sideband.clone(), None);
-        self.reset.endpoint_over(carrier, None, Some(number))
+        let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);
+        self.reset.endpoint_over(socket, None, Some(number))
     }
 
     /// Creates an endpoint for one connection, whose packets go to this address first.
-    pub(crate) fn endpoint(&self, to: SocketAddr) -> io::Result<Migrating> {
+    pub(crate) fn endpoint(&self, to: SocketAddr) -> io::Result<MigratingEndpoint> {
         let (number, inbox) = self
             .sideband
             .inboxes()
             .open()
             .ok_or(io::ErrorKind::QuotaExceeded)?;
-        let carrier = Carrier::new(inbox, self.sideband.clone(), Some(to));
-        let endpoint = self.reset.endpoint_over(carrier.clone(), None, Some(number));
+        let socket = VirtualSocket::new(inbox, self.sideband.clone(), Some(to));
+        let endpoint = self.reset.endpoint_over(socket.clone(), None, Some(number));
         if endpoint.is_err() {
             self.sideband.inboxes().dialled.lock().remove(&number);
         }
         let paths = Arc::new(AtomicU64::new(0));
         let mut client = self.client.clone();
-        client.transport_config(Arc::new(data_transport(paths.clone())));
-        Ok(Migrating {
+        client.transport_config(Arc::new(application_transport(paths.clone())));
+        Ok(MigratingEndpoint {
             endpoint: endpoint?,
             client,
             number,
-            carrier,
+            socket,
             paths,
         })
     }
 }
 
 /// The endpoint of a dialled connection.
-pub(crate) struct Migrating {
+pub(crate) struct MigratingEndpoint {
     endpoint: Endpoint,
     client: ClientConfig,
     number: u16,
-    carrier: Arc<Carrier>,
+    socket: Arc<VirtualSocket>,
     /// Number of earlier paths.
     paths: Arc<AtomicU64>,
 }
 
-impl Migrating {
+impl MigratingEndpoint {
     pub(crate) fn connect(&self, name: &str) -> Result<quinn::Connecting, quinn::ConnectError> {
-        self.endpoint.connect_with(self.client.clone(), PEER, name)
+        self.endpoint
+            .connect_with(self.client.clone(), PEER_ADDRESS, name)
     }
 
     /// Sends packets to this address from now on, or again after an outage.
     pub(crate) fn migrate(&mut self, to: SocketAddr) {
-        let carrier = Carrier::new(
-            self.carrier.inbox.clone(),
-            self.carrier.sideband.clone(),
-            Some(to),
-        );
-        self.carrier = carrier.clone();
+        let socket = VirtualSocket::new(self.socket.inbox.clone(), self.socket.sideband.clone(), Some(to));
+        self.socket = socket.clone();
         self.paths.fetch_add(1, Ordering::Relaxed);
         // quinn sends a PING then. It shows the new path to the server, and its acknowledgement ends an outage at once.
-        let _ = self.endpoint.rebind_abstract(carrier);
+        let _ = self.endpoint.rebind_abstract(socket);
     }
 
     /// Waits until the peer knows that the connection is closed, or is lost.
-    pub(crate) async fn over(self) {
+    pub(crate) async fn wait_idle(self) {
         self.endpoint.wait_idle().await;
     }
 }
 
-impl Drop for Migrating {
+impl Drop for MigratingEndpoint {
     fn drop(&mut self) {
-        self.carrier
-            .sideband
-            .inboxes()
-            .dialled
-            .lock()
-            .remove(&self.number);
+        self.socket.sideband.inboxes().dialled.lock().remove(&self.number);
     }
 }

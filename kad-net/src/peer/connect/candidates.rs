@@ -14,7 +14,7 @@ use crate::peer::session::accept::STREAM_REACH;
 use crate::wire::reach::{MAX_REACH_FRAME, ReachAnswer, ReachRequest};
 
 /// Timeout of the exchange: a few round trips.
-const TELLS_WITHIN: Duration = Duration::from_secs(5);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends the candidates of this node and returns those of the peer.
 pub(crate) async fn ask(
@@ -35,7 +35,7 @@ pub(crate) async fn ask(
         send.finish().ok()?;
         recv.read_to_end(MAX_REACH_FRAME).await.ok()
     };
-    let answer = tokio::time::timeout(TELLS_WITHIN, asking).await.ok()??;
+    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, asking).await.ok()??;
     match ReachAnswer::decode(&Bytes::from(answer), &request, network.connector.scope()) {
         Ok(ReachAnswer::Candidates { class, candidates }) => Some((class, candidates)),
         // The peer does not punch, so the relayed path stays.

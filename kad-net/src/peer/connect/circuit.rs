@@ -14,10 +14,10 @@ use crate::nat::candidates::Meeting;
 use crate::nat::relay::SessionId;
 use crate::peer::PeerNetwork;
 use crate::peer::reachability::circuits::Opened;
-use crate::peer::session::path::{Path, PathKind};
+use crate::peer::session::path::{PathInfo, PathKind};
 
 /// Queued calls to begin hole punching: one, and a repeated one.
-const MAX_GOS: usize = 2;
+const MAX_START_SIGNALS: usize = 2;
 
 /// The circuits of this node, by the virtual address of the other end.
 #[derive(Default)]
@@ -61,7 +61,7 @@ pub(crate) struct Circuit {
 
 impl Circuit {
     pub(crate) fn new(network: &PeerNetwork, opened: Opened, arrived: bool) -> Arc<Self> {
-        let (go, gos) = mpsc::channel(MAX_GOS);
+        let (go, gos) = mpsc::channel(MAX_START_SIGNALS);
         let circuits = network.connector.circuits.clone();
         let virtual_address = opened.route.virtual_address();
         let circuit = Arc::new(Self {
@@ -79,16 +79,16 @@ impl Circuit {
         circuit
     }
 
-    pub(crate) fn path(self: &Arc<Self>, network: &PeerNetwork, dialled: bool) -> Path {
+    pub(crate) fn path(self: &Arc<Self>, network: &PeerNetwork, dialled: bool) -> PathInfo {
         let virtual_address = self.opened.route.virtual_address();
-        let behind = network.sideband.relayed().behind(virtual_address);
-        Path {
+        let resolve = network.sideband.routes().resolve(virtual_address);
+        PathInfo {
             kind: PathKind::Relayed,
             relay: Some(self.opened.relay),
-            remote: behind.map_or(virtual_address, |(relay, _)| relay),
+            remote: resolve.map_or(virtual_address, |(relay, _)| relay),
             dialled,
             why: "relayed while a direct path is looked for".into(),
-            keep: Some(Box::new(self.clone())),
+            resources: Some(Box::new(self.clone())),
         }
     }
 

@@ -24,16 +24,16 @@ use crate::wire::peer_record::PeerRecord;
 const RELAYS_TRIED: usize = 2;
 
 /// Head start of the first relay.
-const SECOND_RELAY: Duration = Duration::from_millis(500);
+const SECOND_RELAY_DELAY: Duration = Duration::from_millis(500);
 
 /// Pause before a busy relay is asked again; it doubles each time.
-const BUSY_REST: Duration = Duration::from_millis(500);
+const BUSY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Repetitions at a busy relay, within half of the search.
-const BUSY_ASKED: u32 = 3;
+const BUSY_RETRIES: u32 = 3;
 
 /// Interval between the starts of two searches.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The search for one peer.
 pub(crate) struct Search {
@@ -86,7 +86,7 @@ pub(crate) fn begin(
     peer_record: &PeerRecord<QuicAddress>,
     hints: &AddressHints,
 ) -> Result<PendingSearch, ConnectError> {
-    let guard = network.sessions.with(peer)?;
+    let guard = network.sessions.get_or_open(peer)?;
     let alive = network.transport.tasks.token().ok_or(ConnectError::Closed)?;
     let mut searches = network.connector.searches.lock();
     let search = match searches.get(&peer) {
@@ -150,7 +150,7 @@ async fn run(network: Arc<PeerNetwork>, search: Arc<Search>, guard: SessionGuard
             changed = false;
             let searching = async {
                 tokio::time::sleep_until(not_before).await;
-                not_before = Instant::now() + AGAIN_AFTER;
+                not_before = Instant::now() + SEARCH_INTERVAL;
                 try_all(&network, &search, session).await
             };
             tokio::select! {
@@ -225,7 +225,7 @@ async fn try_all(
     for (place, relay) in relays.take(RELAYS_TRIED).enumerate() {
         let through = async move {
             if place > 0 {
-                tokio::time::sleep(SECOND_RELAY).await;
+                tokio::time::sleep(SECOND_RELAY_DELAY).await;
                 if session.is_healthy() {
                     return Ok(Found::Relayed);
                 }
@@ -262,8 +262,8 @@ async fn through(
     session: &Arc<PeerSession>,
     relay: &Contact<QuicAddress>,
 ) -> Result<Found, DialError> {
-    let mut rest = BUSY_REST;
-    for _ in 0..BUSY_ASKED {
+    let mut rest = BUSY_BACKOFF;
+    for _ in 0..BUSY_RETRIES {
         match relayed::open(network, session, relay).await {
             Err(why) if why.is_busy() => tokio::time::sleep(rest).await,
             outcome => return outcome.map(|()| Found::Relayed),
@@ -297,7 +297,7 @@ fn sentence(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> Stri
 mod tests {
     use super::super::error::RelayDialError;
     use super::*;
-    use crate::peer::reachability::circuits::NotOpened;
+    use crate::peer::reachability::circuits::RelayError;
 
     #[test]
     fn a_failed_search_is_described_in_a_sentence() {
@@ -309,12 +309,12 @@ mod tests {
             DialError::NoAnswer { tried: 2 },
             DialError::Relay {
                 relay,
-                why: RelayDialError::NotOpened(NotOpened::Silent),
+                why: RelayDialError::RelayError(RelayError::Silent),
             },
         ];
-        let told = sentence(&peer_record, &errors);
+        let described = sentence(&peer_record, &errors);
         assert_eq!(
-            told,
+            described,
             "the peer cannot be reached: no answer from 2 addresses; through the relay 00000000 at 1.2.3.4:5: the relay did not answer"
         );
     }

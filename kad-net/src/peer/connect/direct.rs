@@ -12,7 +12,7 @@ use super::error::DialError;
 use crate::nat::candidates::{Candidate, CandidateKind, Meeting, is_local};
 use crate::peer::PeerNetwork;
 use crate::peer::session::PeerSession;
-use crate::peer::session::path::{Path, PathKind};
+use crate::peer::session::path::{PathInfo, PathKind};
 use crate::quic::address::is_virtual;
 use crate::quic::address::{QuicAddress, canonical};
 use crate::quic::dial::{handshake, race, within_limits};
@@ -22,17 +22,17 @@ use crate::wire::peer_record::PeerRecord;
 
 /// Delay before the next address is dialled too. Shorter than for DHT requests (RFC 8305, section 5, allows 100 ms), as
 /// a user waits and the addresses are few.
-const STAGGER: Duration = Duration::from_millis(100);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 
 /// Local addresses of a peer from mDNS: two interfaces with two address families. Further ones are ignored.
-const MAX_HEARD: usize = 4;
+const MAX_LOCAL_HINTS: usize = 4;
 
 /// An address to dial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Target {
     pub(crate) address: SocketAddr,
     pub(crate) kind: PathKind,
-    why: &'static str,
+    reason: &'static str,
 }
 
 /// Dials all suitable addresses. The first one that reaches the peer becomes a path.
@@ -47,27 +47,27 @@ pub(crate) async fn dial(
         return Err(DialError::NoAddress);
     }
     let dialling = |target: Target| attempt(network, target.address, session.peer);
-    match race(targets, STAGGER, dialling).await {
+    match race(targets, ATTEMPT_DELAY, dialling).await {
         Ok((target, connection)) => {
-            let path = Path {
+            let path = PathInfo {
                 kind: target.kind,
                 relay: None,
                 remote: target.address,
                 dialled: true,
-                why: target.why.into(),
-                keep: None,
+                why: target.reason.into(),
+                resources: None,
             };
             match session.add_path(connection, path) {
                 true => Ok(()),
                 false => Err(DialError::TooMany),
             }
         }
-        Err(failures) => Err(explain(&failures)),
+        Err(failures) => Err(most_specific(&failures)),
     }
 }
 
 /// The failure that says most about the peer.
-fn explain(failures: &[(Target, QuicError)]) -> DialError {
+fn most_specific(failures: &[(Target, QuicError)]) -> DialError {
     let mut tried = failures.len();
     let mut specific = None;
     for (target, error) in failures {
@@ -98,11 +98,11 @@ pub(crate) async fn attempt(
         });
     }
     let endpoint = network.transport.endpoint_for(address.ip());
-    shake_hands(network, endpoint, address, peer).await
+    open_path(network, endpoint, address, peer).await
 }
 
 /// Opens a path over this endpoint, within the handshake timeout.
-pub(crate) async fn shake_hands(
+pub(crate) async fn open_path(
     network: &PeerNetwork,
     endpoint: Option<quinn::Endpoint>,
     address: SocketAddr,
@@ -139,13 +139,13 @@ fn targets(
         targets.push(Target {
             address,
             kind: PathKind::of_address(address),
-            why: "dialled where the two are connected already",
+            reason: "dialled where the two are connected already",
         });
     }
     let network_report = network.reach.network_report();
     let own = network_report.borrow().candidates();
     let scope = network.connector.scope();
-    for target in of_peer_record(peer_record, hints, scope, &own) {
+    for target in select_targets(peer_record, hints, scope, &own) {
         let ip = target.address.ip();
         let known = targets.iter().any(|known| known.address == target.address);
         if !(known || is_virtual(ip) || network.transport.is_unroutable(ip)) {
@@ -160,19 +160,19 @@ fn targets(
 /// Selects addresses: local ones from mDNS, then from the peer record verified ones, forwarded ports and, of a node in
 /// server mode, observed ones. Private addresses in the record count only if third parties see both nodes behind one
 /// NAT.
-fn of_peer_record(
+fn select_targets(
     peer_record: &PeerRecord<QuicAddress>,
     hints: &AddressHints,
     scope: Scope,
     own: &[Candidate],
 ) -> Vec<Target> {
-    let meeting = meeting(hints, scope, own);
-    let ranked = meeting.rank(&peer_record.candidates);
+    let pair = hosts_of_both(hints, scope, own);
+    let ranked = pair.rank(&peer_record.candidates);
     // An interface may have a public address, as with IPv6. It is listed separately if it is reachable.
-    let means_something = |candidate: &Candidate| {
-        scope == Scope::Any || candidate.kind != CandidateKind::Lan || meeting.is_together()
+    let is_usable = |candidate: &Candidate| {
+        scope == Scope::Any || candidate.kind != CandidateKind::Lan || pair.is_together()
     };
-    let ranked = ranked.into_iter().filter(means_something);
+    let ranked = ranked.into_iter().filter(is_usable);
     let target = |candidate: Candidate| {
         let address = candidate.address;
         let direct = if address.is_ipv4() {
@@ -180,7 +180,7 @@ fn of_peer_record(
         } else {
             PathKind::DirectV6
         };
-        let (kind, why) = match candidate.kind {
+        let (kind, reason) = match candidate.kind {
             CandidateKind::Lan => (PathKind::Lan, "dialled in the network that both are in"),
             CandidateKind::Verified => (direct, "dialled at a verified address"),
             CandidateKind::Mapped => (
@@ -190,22 +190,26 @@ fn of_peer_record(
             CandidateKind::Observed if peer_record.is_server => (direct, "dialled where the peer is seen"),
             CandidateKind::Observed | CandidateKind::Relayed => return None,
         };
-        Some(Target { address, kind, why })
+        Some(Target {
+            address,
+            kind,
+            reason,
+        })
     };
-    let heard = hints.heard.iter().take(MAX_HEARD);
+    let heard = hints.heard.iter().take(MAX_LOCAL_HINTS);
     let heard = heard
         .map(|address| canonical(*address))
         .filter(|address| is_local(address.ip()) && address.port() >= 1024)
         .map(|address| Target {
             address,
             kind: PathKind::Lan,
-            why: "dialled where it was heard in the local network",
+            reason: "dialled where it was heard in the local network",
         });
     heard.chain(ranked.filter_map(target)).collect()
 }
 
 /// The observed hosts of both nodes, if third parties see them in one network.
-fn meeting(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeting {
+fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeting {
     let seen_at = own
         .iter()
         .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
@@ -239,12 +243,12 @@ mod tests {
         }
     }
 
-    fn told(
+    fn selected(
         peer_record: &PeerRecord<QuicAddress>,
         hints: &AddressHints,
         own: &[Candidate],
     ) -> Vec<(PathKind, String)> {
-        of_peer_record(peer_record, hints, Scope::Global, own)
+        select_targets(peer_record, hints, Scope::Global, own)
             .iter()
             .map(|target| (target.kind, target.address.to_string()))
             .collect()
@@ -264,8 +268,8 @@ mod tests {
             ..PeerRecord::default()
         };
         let elsewhere = [candidate(CandidateKind::Observed, "9.9.9.9:1")];
-        let beside = [candidate(CandidateKind::Observed, "8.8.8.8:5001")];
-        let met_there = AddressHints {
+        let same_nat = [candidate(CandidateKind::Observed, "8.8.8.8:5001")];
+        let hints_v4 = AddressHints {
             hosts: vec!["8.8.8.8".parse().unwrap()],
             ..AddressHints::default()
         };
@@ -274,14 +278,14 @@ mod tests {
             (PathKind::DirectV4, "8.8.8.8:4003".to_owned()),
             (PathKind::Mapped, "8.8.8.8:4002".to_owned()),
         ];
-        assert_eq!(told(&peer_record, &met_there, &elsewhere), expected);
+        assert_eq!(selected(&peer_record, &hints_v4, &elsewhere), expected);
         assert_eq!(
-            told(&peer_record, &met_there, &[]),
+            selected(&peer_record, &hints_v4, &[]),
             expected,
             "who does not know where it is, is not beside anybody"
         );
         let lan = (PathKind::Lan, "192.168.0.7:4001".to_owned());
-        assert_eq!(told(&peer_record, &met_there, &beside)[0], lan);
+        assert_eq!(selected(&peer_record, &hints_v4, &same_nat)[0], lan);
         // Two nodes in one IPv6 /64, one of them without IPv4.
         let mut neighbour = PeerRecord {
             candidates: vec![
@@ -292,24 +296,27 @@ mod tests {
             ..PeerRecord::default()
         };
         let dual = [
-            beside[0],
+            same_nat[0],
             candidate(CandidateKind::Observed, "[2001:db8::1]:5001"),
         ];
-        let met_in_v6 = AddressHints {
+        let hints_v6 = AddressHints {
             hosts: vec!["2001:db8::7".parse().unwrap()],
             ..AddressHints::default()
         };
-        assert_eq!(told(&neighbour, &met_in_v6, &dual).len(), 2);
+        assert_eq!(selected(&neighbour, &hints_v6, &dual).len(), 2);
         assert_eq!(
-            told(&neighbour, &met_in_v6, &elsewhere),
+            selected(&neighbour, &hints_v6, &elsewhere),
             [],
             "an address of an interface means nothing elsewhere"
         );
         neighbour.is_server = true;
-        assert_eq!(told(&neighbour, &met_in_v6, &elsewhere)[0].0, PathKind::DirectV6);
+        assert_eq!(
+            selected(&neighbour, &hints_v6, &elsewhere)[0].0,
+            PathKind::DirectV6
+        );
         peer_record.is_server = true;
         assert_eq!(
-            told(&peer_record, &met_there, &elsewhere).last().unwrap().1,
+            selected(&peer_record, &hints_v4, &elsewhere).last().unwrap().1,
             "8.8.8.8:4001"
         );
     }
@@ -326,7 +333,7 @@ mod tests {
         for kind in [CandidateKind::Observed, CandidateKind::Verified] {
             peer_record.candidates.push(candidate(kind, "8.8.8.8:4001"));
         }
-        let dialled = told(&peer_record, &AddressHints::default(), &own);
+        let dialled = selected(&peer_record, &AddressHints::default(), &own);
         assert_eq!(dialled, [(PathKind::DirectV4, "8.8.8.8:4001".to_owned())]);
     }
 
@@ -343,7 +350,7 @@ mod tests {
             heard: heard.map(|address| address.parse().unwrap()).to_vec(),
             ..AddressHints::default()
         };
-        let dialled = told(&PeerRecord::default(), &hints, &[]);
+        let dialled = selected(&PeerRecord::default(), &hints, &[]);
         let lan = |address: &str| (PathKind::Lan, address.to_owned());
         assert_eq!(dialled, [lan("192.168.0.9:4001"), lan("10.0.0.9:4001")]);
     }

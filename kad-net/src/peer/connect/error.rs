@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use kad_core::Contact;
 
-use crate::peer::reachability::circuits::NotOpened;
+use crate::peer::reachability::circuits::RelayError;
 use crate::quic::address::QuicAddress;
 use crate::wire::reach::ReachRefusal;
 
@@ -36,7 +36,7 @@ impl DialError {
         matches!(
             self,
             Self::Relay {
-                why: RelayDialError::NotOpened(NotOpened::Refused(ReachRefusal::Busy)),
+                why: RelayDialError::RelayError(RelayError::Refused(ReachRefusal::Busy)),
                 ..
             }
         )
@@ -46,7 +46,7 @@ impl DialError {
 /// Why there is no path through a relay.
 #[derive(Debug)]
 pub(crate) enum RelayDialError {
-    NotOpened(NotOpened),
+    RelayError(RelayError),
     /// The circuit is open, but the peer did not answer.
     Silent,
     /// Another node is at the other end.
@@ -63,7 +63,7 @@ impl fmt::Display for DialError {
             Self::Relay { relay, why } => {
                 write!(f, "through the relay {:?} at {}: ", relay.id, relay.address)?;
                 match why {
-                    RelayDialError::NotOpened(why) => why.fmt(f),
+                    RelayDialError::RelayError(why) => why.fmt(f),
                     RelayDialError::Silent => f.write_str("the peer did not answer"),
                     RelayDialError::OtherNode => f.write_str("another node answered"),
                 }

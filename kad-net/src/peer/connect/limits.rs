@@ -11,7 +11,7 @@ use crate::nat::rate_limit::TargetLimiter;
 const MAX_DIALS_PER_HOST: usize = 12;
 
 /// Dials per minute to one subnet: those of two hosts.
-const MAX_DIALS_PER_SITE: usize = 24;
+const MAX_DIALS_PER_GROUP: usize = 24;
 
 /// Dials per minute in total: one connection per second with four addresses.
 const MAX_DIALS: usize = 240;
@@ -21,19 +21,19 @@ const MAX_DIALS: usize = 240;
 const MAX_ATTEMPTS_PER_HOST: usize = 30;
 
 /// Hole-punching attempts per minute to one subnet: those of two hosts.
-const MAX_ATTEMPTS_PER_SITE: usize = 60;
+const MAX_ATTEMPTS_PER_GROUP: usize = 60;
 
 /// Hole-punching attempts per minute in total: twice the number of routes through relays.
-const MAX_ATTEMPTS_IN_ALL: usize = 120;
+const MAX_ATTEMPTS: usize = 120;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Peers with a pause after a failed round: as many as there are sessions. Full: the pause that ends first is removed.
-const MAX_SILENCES: usize = 128;
+const MAX_BACKOFFS: usize = 128;
 
 /// Limits dials to addresses in peer records, which may name third parties.
 pub(crate) const fn dial_limiter() -> TargetLimiter {
-    TargetLimiter::new(MINUTE, MAX_DIALS_PER_HOST, MAX_DIALS_PER_SITE, MAX_DIALS)
+    TargetLimiter::new(MINUTE, MAX_DIALS_PER_HOST, MAX_DIALS_PER_GROUP, MAX_DIALS)
 }
 
 /// Limits hole-punching attempts, as a malicious relay can report any address as that of a peer.
@@ -41,8 +41,8 @@ pub(crate) const fn attempt_limiter() -> TargetLimiter {
     TargetLimiter::new(
         MINUTE,
         MAX_ATTEMPTS_PER_HOST,
-        MAX_ATTEMPTS_PER_SITE,
-        MAX_ATTEMPTS_IN_ALL,
+        MAX_ATTEMPTS_PER_GROUP,
+        MAX_ATTEMPTS,
     )
 }
 
@@ -52,9 +52,9 @@ pub(crate) const fn attempt_limiter() -> TargetLimiter {
 pub(crate) struct PunchBackoff(BTreeMap<(NodeId, Family), Instant>);
 
 impl PunchBackoff {
-    pub(crate) fn note(&mut self, now: Instant, peer: (NodeId, Family), until: Instant) {
+    pub(crate) fn insert(&mut self, now: Instant, peer: (NodeId, Family), until: Instant) {
         self.0.retain(|_, until| *until > now);
-        if self.0.len() >= MAX_SILENCES
+        if self.0.len() >= MAX_BACKOFFS
             && let Some(first) = self
                 .0
                 .iter()
@@ -112,7 +112,7 @@ mod tests {
             _ => format!("fd00::{n:x}:0:0:0:1").parse().unwrap(),
         });
         let granted = addresses.filter(|ip| dials.take(at(0), *ip, Scope::Global));
-        assert_eq!(granted.count(), MAX_DIALS_PER_SITE);
+        assert_eq!(granted.count(), MAX_DIALS_PER_GROUP);
     }
 
     #[test]
@@ -131,22 +131,22 @@ mod tests {
             let ip = Ipv4Addr::from_bits(0x0900_0000 + (n << 8));
             attempts.take(at(200), ip.into(), Scope::Global)
         });
-        assert_eq!(all.count(), MAX_ATTEMPTS_IN_ALL);
+        assert_eq!(all.count(), MAX_ATTEMPTS);
     }
 
     #[test]
     fn pauses_end_and_their_number_is_limited() {
         let mut punch_backoff = PunchBackoff::default();
         let peer = |n: u64| (NodeId::from_limbs([n, 0, 0, 0]), Family::V4);
-        punch_backoff.note(at(0), peer(1), at(35));
+        punch_backoff.insert(at(0), peer(1), at(35));
         assert_eq!(punch_backoff.until(at(34), &(peer(1).0, Family::V6)), None);
         assert_eq!(punch_backoff.until(at(34), &peer(1)), Some(at(35)));
         assert_eq!(punch_backoff.until(at(35), &peer(1)), None);
         assert_eq!(punch_backoff.until(at(0), &peer(2)), None);
         for n in 0..1000 {
-            punch_backoff.note(at(1), peer(n), at(36 + n));
+            punch_backoff.insert(at(1), peer(n), at(36 + n));
         }
-        assert_eq!(punch_backoff.0.len(), MAX_SILENCES);
+        assert_eq!(punch_backoff.0.len(), MAX_BACKOFFS);
         assert!(punch_backoff.until(at(2), &peer(999)).is_some());
     }
 }

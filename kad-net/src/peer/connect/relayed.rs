@@ -10,13 +10,13 @@ use quinn::{RecvStream, SendStream};
 
 use super::candidates::{ask, own};
 use super::circuit::Circuit;
-use super::direct::{discard, shake_hands};
+use super::direct::{discard, open_path};
 use super::error::{DialError, RelayDialError};
-use super::hole_punch::Attempt;
+use super::hole_punch::HolePunchTask;
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::{Family, NatClass};
 use crate::peer::PeerNetwork;
-use crate::peer::reachability::circuits::{self, NotOpened, Opened};
+use crate::peer::reachability::circuits::{self, Opened, RelayError};
 use crate::peer::session::PeerSession;
 use crate::peer::session::accept::ReachStream;
 use crate::quic::address::QuicAddress;
@@ -25,7 +25,7 @@ use crate::transport::WireAddress as _;
 use crate::wire::reach::{MAX_REACH_FRAME, ReachAnswer, ReachRefusal, ReachRequest};
 
 /// Timeout for the handshake of a peer that has opened a circuit.
-const COMES_WITHIN: Duration = Duration::from_secs(15);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Opens a path through a relay at which the peer has a reservation.
 pub(crate) async fn open(
@@ -39,18 +39,18 @@ pub(crate) async fn open(
     };
     if !may_dial(network, relay) {
         let reason = "the host was dialled too often".to_owned();
-        return Err(failed(RelayDialError::NotOpened(NotOpened::NoRelay(
+        return Err(failed(RelayDialError::RelayError(RelayError::NoRelay(
             QuicError::Unreachable { reason },
         ))));
     }
     let opened = circuits::open(network, relay, session.peer).await;
     let opened = opened.map_err(|why| match why {
-        NotOpened::NoRelay(QuicError::Closed) => DialError::Closed,
-        why => failed(RelayDialError::NotOpened(why)),
+        RelayError::NoRelay(QuicError::Closed) => DialError::Closed,
+        why => failed(RelayDialError::RelayError(why)),
     })?;
     let circuit = Circuit::new(network, opened, false);
     let virtual_address = circuit.opened.route.virtual_address();
-    let handshake = shake_hands(network, network.relayed_endpoint(), virtual_address, session.peer);
+    let handshake = open_path(network, network.relayed_endpoint(), virtual_address, session.peer);
     let connection = tokio::select! {
         shaken = handshake => shaken.map_err(|error| match error {
             QuicError::Closed => DialError::Closed,
@@ -74,9 +74,9 @@ pub(crate) async fn open(
     let (network, session) = (network.clone(), session.clone());
     tokio::spawn(async move {
         let _alive = alive;
-        let attempt = Attempt::new(network, session, circuit, connection);
+        let attempt = HolePunchTask::new(network, session, circuit, connection);
         let asking = ask(&attempt.network, &attempt.circuit, &attempt.relayed);
-        if let Some((class, candidates)) = attempt.unless_over(asking).await.flatten() {
+        if let Some((class, candidates)) = attempt.unless_closed(asking).await.flatten() {
             attempt.run(class, candidates, true).await;
         } else {
             attempt.idle().await;
@@ -87,12 +87,12 @@ pub(crate) async fn open(
 
 /// Whether a relay is connected already or may be dialled. Its address in a peer record may be that of a third party.
 pub(crate) fn may_dial(network: &PeerNetwork, relay: &Contact<QuicAddress>) -> bool {
-    let stands = |family| {
+    let wait_for_report = |family| {
         let mut sockets = relay.address.sockets().iter();
         sockets.any(|socket| Family::of(socket.ip()) == family)
     };
     if let Some(link) = network.transport.pool.open(&relay.id)
-        && stands(Family::of(link.link().at.ip()))
+        && wait_for_report(Family::of(link.link().at.ip()))
     {
         return true;
     }
@@ -110,7 +110,7 @@ pub(crate) fn arrived(network: &Arc<PeerNetwork>, opened: Opened) {
     tokio::spawn(async move {
         let _alive = alive;
         // After that, the path holds the circuit.
-        let _ = tokio::time::timeout(COMES_WITHIN, circuit.opened.over()).await;
+        let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, circuit.opened.over()).await;
     });
 }
 
@@ -123,8 +123,8 @@ pub(crate) fn asked(network: &Arc<PeerNetwork>, asked: ReachStream) {
         mut recv,
     } = asked;
     let circuit = network.connector.circuits.of(path.connection.remote_address());
-    let turn = network.connector.asked.clone().try_acquire_owned();
-    let (Some(alive), Ok(turn)) = (network.transport.tasks.token(), turn) else {
+    let permit = network.connector.exchanges.clone().try_acquire_owned();
+    let (Some(alive), Ok(permit)) = (network.transport.tasks.token(), permit) else {
         return refuse(&mut send, &mut recv, code::BUSY);
     };
     let Some(circuit) = circuit else {
@@ -136,14 +136,14 @@ pub(crate) fn asked(network: &Arc<PeerNetwork>, asked: ReachStream) {
         let _alive = alive;
         let deadline = network.transport.limits.stream_deadline;
         let answered = tokio::time::timeout(deadline, answer(&network, &circuit, &mut send, &mut recv)).await;
-        drop(turn);
+        drop(permit);
         let Ok(answered) = answered else {
             return refuse(&mut send, &mut recv, code::TOO_SLOW);
         };
         // One attempt for each inbound circuit; the end that opened a circuit starts its own.
         let first = circuit.arrived && !circuit.is_reported.swap(true, Ordering::Relaxed);
         if let Some((class, candidates)) = answered.filter(|_| first) {
-            let attempt = Attempt::new(network, session, circuit, connection);
+            let attempt = HolePunchTask::new(network, session, circuit, connection);
             attempt.run(class, candidates, false).await;
         }
     });

@@ -13,43 +13,44 @@ use crate::quic::address::QuicAddress;
 use crate::transport::WireAddress as _;
 use crate::wire::peer_record::PeerRecord;
 
-/// The relays of a peer record, each in one address family. `leads` says whether this machine has a route. IPv6 comes
+/// The relays of a peer record, each in one address family. `has_route` says whether this machine has a route. IPv6 comes
 /// first, as it is easiest to punch, and the families alternate, as one of them may be broken. Unreachable relays are
 /// left out.
 pub(crate) fn usable_relays(
     peer_record: &PeerRecord<QuicAddress>,
-    leads: impl Fn(IpAddr) -> bool,
+    has_route: impl Fn(IpAddr) -> bool,
 ) -> Vec<Contact<QuicAddress>> {
     let mut families = peer_record
         .candidates
         .iter()
         .map(|candidate| Family::of(candidate.address.ip()));
     // An IPv6 address may be without a route, but IPv4 addresses usually have one.
-    let peer_has = match families.all(|family| family == Family::V6) && !peer_record.candidates.is_empty() {
+    let peer_family = match families.all(|family| family == Family::V6) && !peer_record.candidates.is_empty()
+    {
         true => Family::V6,
         false => Family::V4,
     };
     let (mut v6, mut v4) = (Vec::new(), Vec::new());
     for relay in &peer_record.relays {
-        let usable = |socket: &&SocketAddr| leads(socket.ip());
+        let usable = |socket: &&SocketAddr| has_route(socket.ip());
         let usable: Vec<SocketAddr> = relay.address.sockets().iter().filter(usable).copied().collect();
         let of = |family| {
             let fits = |socket: &&SocketAddr| Family::of(socket.ip()) == family;
             usable.iter().filter(fits).copied().collect::<Vec<_>>()
         };
-        for family in [peer_has, peer_has.other()] {
+        for family in [peer_family, peer_family.other()] {
             if let Some(address) = QuicAddress::new(&of(family)) {
-                let way = Contact::new(relay.id, address);
+                let contact = Contact::new(relay.id, address);
                 match family {
-                    Family::V6 => v6.push(way),
-                    Family::V4 => v4.push(way),
+                    Family::V6 => v6.push(contact),
+                    Family::V4 => v4.push(contact),
                 }
                 break;
             }
         }
     }
-    let turns = v6.len().max(v4.len());
-    let in_turn = (0..turns).flat_map(|n| [v6.get(n), v4.get(n)]);
+    let expected = v6.len().max(v4.len());
+    let in_turn = (0..expected).flat_map(|n| [v6.get(n), v4.get(n)]);
     in_turn.flatten().cloned().collect()
 }
 
@@ -76,9 +77,12 @@ mod tests {
         }
     }
 
-    fn told(peer_record: &PeerRecord<QuicAddress>, leads: impl Fn(IpAddr) -> bool) -> Vec<String> {
-        let usable_relays = usable_relays(peer_record, leads);
-        usable_relays.iter().map(|way| way.address.to_string()).collect()
+    fn selected(peer_record: &PeerRecord<QuicAddress>, has_route: impl Fn(IpAddr) -> bool) -> Vec<String> {
+        let usable_relays = usable_relays(peer_record, has_route);
+        usable_relays
+            .iter()
+            .map(|contact| contact.address.to_string())
+            .collect()
     }
 
     const V4: [&str; 3] = ["9.0.0.1:1", "9.0.0.2:1", "9.0.0.3:1"];
@@ -89,10 +93,10 @@ mod tests {
             &["8.8.8.8:4001", "[2001:db8::1]:4001"],
             &[V4[0], "[2001:db8:a::1]:1", V4[1], "[2001:db8:b::1]:1"],
         );
-        let turns = ["[2001:db8:a::1]:1", V4[0], "[2001:db8:b::1]:1", V4[1]];
-        assert_eq!(told(&both, |_| true), turns);
-        assert_eq!(told(&both, |ip| ip.is_ipv4()), V4[..2]);
-        assert_eq!(told(&both, |ip| ip.is_ipv6()), [turns[0], turns[2]]);
+        let expected = ["[2001:db8:a::1]:1", V4[0], "[2001:db8:b::1]:1", V4[1]];
+        assert_eq!(selected(&both, |_| true), expected);
+        assert_eq!(selected(&both, |ip| ip.is_ipv4()), V4[..2]);
+        assert_eq!(selected(&both, |ip| ip.is_ipv6()), [expected[0], expected[2]]);
     }
 
     #[test]
@@ -102,11 +106,11 @@ mod tests {
         let only_v4 = peer_record(&["8.8.8.8:4001", "[fd00::7]:4001"], &relays);
         let only_v6 = peer_record(&["[2001:db8::1]:4001"], &relays);
         let unknown = peer_record(&[], &relays);
-        assert_eq!(told(&only_v4, |_| true), V4[..2]);
-        assert_eq!(told(&unknown, |_| true), V4[..2]);
-        assert_eq!(told(&only_v6, |_| true), v6);
-        assert_eq!(told(&only_v4, |ip| ip.is_ipv6()), v6);
-        assert_eq!(told(&only_v6, |ip| ip.is_ipv4()), V4[..2]);
-        assert!(told(&peer_record(&[], &V4), |ip| ip.is_ipv6()).is_empty());
+        assert_eq!(selected(&only_v4, |_| true), V4[..2]);
+        assert_eq!(selected(&unknown, |_| true), V4[..2]);
+        assert_eq!(selected(&only_v6, |_| true), v6);
+        assert_eq!(selected(&only_v4, |ip| ip.is_ipv6()), v6);
+        assert_eq!(selected(&only_v6, |ip| ip.is_ipv4()), V4[..2]);
+        assert!(selected(&peer_record(&[], &V4), |ip| ip.is_ipv6()).is_empty());
     }
 }

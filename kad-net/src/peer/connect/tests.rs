@@ -12,7 +12,9 @@ use crate::nat::prefix::Family;
 use crate::nat::reachability::RoleChoice;
 use crate::nat::relay::RelayConfig;
 use crate::peer::reachability::ReachConfig;
-use crate::peer::reachability::tests::{config, dial, eventually, key, node, socket_of, soon, stands, wall};
+use crate::peer::reachability::tests::{
+    config, dial, enable_filtering, eventually, key, node, socket_of, soon, wait_for_report,
+};
 use crate::peer::session::listener::Listener;
 use crate::peer::session::path::{PathKind, PathReport};
 use crate::quic::QuicTransport;
@@ -27,7 +29,7 @@ fn attended(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
 }
 
 /// A relay that lets through what a test needs.
-fn wide() -> RelayConfig {
+fn generous_relay() -> RelayConfig {
     RelayConfig {
         session_bytes: 64 << 20,
         session_rate: 64 << 20,
@@ -41,23 +43,23 @@ fn protocol() -> Protocol {
 }
 
 /// A relay, and two clients that have a reservation there and accept packets only from addresses they have sent to.
-struct World {
+struct Topology {
     relay: Arc<QuicTransport>,
     one: Arc<QuicTransport>,
     other: Arc<QuicTransport>,
     listener: Arc<Listener>,
 }
 
-impl World {
+impl Topology {
     async fn new(first: u8, relay: RelayConfig) -> Self {
         let client = || attended(RoleChoice::Client, relay.clone());
         let server = attended(RoleChoice::Server, relay.clone());
         let [relay, one, other] =
             [(0, server), (1, client()), (2, client())].map(|(n, config)| node(first + n, config));
         for client in [&one, &other] {
-            wall(client);
+            enable_filtering(client);
             dial(client, &relay).await;
-            stands(client, "has a place", |network_report| {
+            wait_for_report(client, "has a place", |network_report| {
                 network_report.relays.len() == 1
             })
             .await;
@@ -86,9 +88,14 @@ impl World {
     }
 
     /// No packet passes between the two but through the relay.
-    fn bar(&self) {
+    fn block_direct_path(&self) {
         for (from, to) in [(&self.one, &self.other), (&self.other, &self.one)] {
-            from.peers.sideband.between.barred.lock().push(socket_of(to).ip());
+            from.peers
+                .sideband
+                .test_nat
+                .blocked
+                .lock()
+                .push(socket_of(to).ip());
         }
     }
 
@@ -138,9 +145,9 @@ async fn echo(connection: &Connection, size: u32) {
     assert!(answer == data, "other bytes came back");
 }
 
-async fn path(connection: &Connection, what: &str, is_so: impl FnMut(&PathReport) -> bool) -> PathReport {
+async fn path(connection: &Connection, what: &str, predicate: impl FnMut(&PathReport) -> bool) -> PathReport {
     let mut path = connection.path();
-    let report = tokio::time::timeout(std::time::Duration::from_secs(60), path.wait_for(is_so)).await;
+    let report = tokio::time::timeout(std::time::Duration::from_secs(60), path.wait_for(predicate)).await;
     match report {
         Ok(Ok(report)) => report.clone(),
         _ => panic!("the path never {what}: {:?}", connection.path().borrow()),
@@ -149,12 +156,12 @@ async fn path(connection: &Connection, what: &str, is_so: impl FnMut(&PathReport
 
 #[tokio::test]
 async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
-    let world = World::new(121, wide()).await;
-    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
+    let topology = Topology::new(121, generous_relay()).await;
+    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
     let first = connection.path().borrow().clone();
     assert_eq!(
         (first.kind, first.relay),
-        (Some(PathKind::Relayed), Some(world.relay.local().id)),
+        (Some(PathKind::Relayed), Some(topology.relay.local().id)),
         "{first:?}"
     );
     let (echoed, report) = tokio::join!(
@@ -164,25 +171,25 @@ async fn two_peers_behind_nats_are_relayed_at_once_and_direct_soon_after() {
     );
     let () = echoed;
     assert!(report.why.contains("punched"), "{report:?}");
-    assert_eq!(report.remote, Some(socket_of(&world.other)));
+    assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
     // The session is no longer needed, and its slot is free.
     eventually("the session is over", || {
-        world.relay.quic_stats().relay.sessions == 0
+        topology.relay.quic_stats().relay.sessions == 0
     })
     .await;
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Punched));
-    let socket = world.other.quic_stats().socket;
+    let socket = topology.other.quic_stats().socket;
     assert!(socket.punches > 0, "{socket:?}");
 }
 
 #[tokio::test]
 async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
-    let mut narrow = wide();
+    let mut narrow = generous_relay();
     narrow.session_bytes = 300_000;
-    let world = World::new(124, narrow).await;
-    world.bar();
-    let connection = world.connect().await;
+    let topology = Topology::new(124, narrow).await;
+    topology.block_direct_path();
+    let connection = topology.connect().await;
     echo(&connection, 1 << 20).await;
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
     assert!(
@@ -190,15 +197,15 @@ async fn without_a_direct_path_a_new_circuit_replaces_one_that_is_used_up() {
         "{:?}",
         connection.path().borrow()
     );
-    let relayed = world.relay.quic_stats().relay;
+    let relayed = topology.relay.quic_stats().relay;
     assert!(relayed.bytes > 2 << 20, "{relayed:?}");
 }
 
 #[tokio::test]
 async fn a_relayed_path_reports_why_it_is_not_direct() {
-    let world = World::new(127, wide()).await;
-    world.bar();
-    let connection = world.connect().await;
+    let topology = Topology::new(127, generous_relay()).await;
+    topology.block_direct_path();
+    let connection = topology.connect().await;
     let report = path(&connection, "is explained", |report| {
         report.why.contains("no packet came through")
     })
@@ -209,84 +216,94 @@ async fn a_relayed_path_reports_why_it_is_not_direct() {
 
 #[tokio::test]
 async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
-    let world = World::new(152, wide()).await;
-    world.bar();
-    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
+    let topology = Topology::new(152, generous_relay()).await;
+    topology.block_direct_path();
+    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
     path(&connection, "is explained", |report| {
         report.why.contains("no packet came through")
     })
     .await;
     // The session ends; the next one has a punch of its own, which has to wait.
-    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let guard = topology
+        .one
+        .peers
+        .sessions
+        .get_or_open(topology.other.local().id)
+        .unwrap();
     let best = guard.session().best().borrow().clone();
     best.unwrap().connection.close(0u32.into(), b"");
-    guard.session().choose();
-    let peer = (world.other.local().id, Family::V4);
+    guard.session().select_path();
+    let peer = (topology.other.local().id, Family::V4);
     eventually("there is silence", || {
-        world
+        topology
             .one
             .peers
             .connector
             .punch_backoff
             .lock()
-            .until(world.one.peers.now(), &peer)
+            .until(topology.one.peers.now(), &peer)
             .is_some()
     })
     .await;
     path(&connection, "is back", |report| report.kind.is_some()).await;
     echo(&connection, 1000).await;
-    assert_eq!(world.relay.quic_stats().relay.sessions, 1);
+    assert_eq!(topology.relay.quic_stats().relay.sessions, 1);
 }
 
 #[tokio::test]
 async fn a_peer_that_can_be_dialled_is_dialled() {
-    let world = World::new(130, wide()).await;
-    world
+    let topology = Topology::new(130, generous_relay()).await;
+    topology
         .other
         .peers
         .sideband
-        .between
-        .walled
+        .test_nat
+        .is_filtering
         .store(false, std::sync::atomic::Ordering::Relaxed);
-    let connection = world.connect().await;
+    let connection = topology.connect().await;
     let report = path(&connection, "is direct", |report| {
         report.kind == Some(PathKind::Lan)
     })
     .await;
-    assert_eq!(report.remote, Some(socket_of(&world.other)));
+    assert_eq!(report.remote, Some(socket_of(&topology.other)));
     echo(&connection, 100_000).await;
     // The next connection uses the path that there is.
-    let dialled = world.relay.quic_stats().relay.sessions;
-    let second = world.connect().await;
+    let dialled = topology.relay.quic_stats().relay.sessions;
+    let second = topology.connect().await;
     echo(&second, 1000).await;
-    assert!(world.relay.quic_stats().relay.sessions <= dialled);
+    assert!(topology.relay.quic_stats().relay.sessions <= dialled);
 }
 
 #[tokio::test]
 async fn a_relay_reaches_the_holders_of_its_reservations_directly() {
-    let world = World::new(133, wide()).await;
-    let peer_record = world.peer_record();
-    assert_eq!(peer_record.relays[0].id, world.relay.local().id);
-    let connecting = world
+    let topology = Topology::new(133, generous_relay()).await;
+    let peer_record = topology.peer_record();
+    assert_eq!(peer_record.relays[0].id, topology.relay.local().id);
+    let connecting = topology
         .relay
-        .connect(world.other.local().id, &peer_record, protocol());
+        .connect(topology.other.local().id, &peer_record, protocol());
     let connection = soon(connecting).await.unwrap();
     assert_ne!(connection.path().borrow().kind, Some(PathKind::Relayed));
     echo(&connection, 10_000).await;
-    assert_eq!(world.relay.quic_stats().relay.sessions, 0);
+    assert_eq!(topology.relay.quic_stats().relay.sessions, 0);
 }
 
 #[tokio::test]
 async fn streams_continue_after_a_lost_path_is_replaced() {
-    let world = World::new(136, wide()).await;
-    let connection = world.punched().await;
+    let topology = Topology::new(136, generous_relay()).await;
+    let connection = topology.punched().await;
     let (mut read, mut write) = tokio::io::split(soon(connection.open()).await.unwrap());
     soon(write.write_all(b"before")).await.unwrap();
     let mut word = [0; 6];
     soon(read.read_exact(&mut word)).await.unwrap();
     assert_eq!(&word, b"before");
     let before = connection.path().borrow().changes;
-    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let guard = topology
+        .one
+        .peers
+        .sessions
+        .get_or_open(topology.other.local().id)
+        .unwrap();
     for _ in 0..2 {
         // Whatever the path is, it is cut.
         let best = guard.session().best().borrow().clone();
@@ -303,17 +320,22 @@ async fn streams_continue_after_a_lost_path_is_replaced() {
 
 #[tokio::test]
 async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_open() {
-    let world = World::new(156, wide()).await;
-    let connection = world.punched().await;
+    let topology = Topology::new(156, generous_relay()).await;
+    let connection = topology.punched().await;
     let (mut read, mut write) = tokio::io::split(soon(connection.open()).await.unwrap());
     soon(write.write_all(b"before")).await.unwrap();
     let mut word = [0; 6];
     soon(read.read_exact(&mut word)).await.unwrap();
     assert_eq!(&word, b"before");
-    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let guard = topology
+        .one
+        .peers
+        .sessions
+        .get_or_open(topology.other.local().id)
+        .unwrap();
     let direct = guard.session().best().borrow().clone().unwrap();
     drop(guard);
-    world.bar();
+    topology.block_direct_path();
     soon(write.write_all(b"behind")).await.unwrap();
     soon(read.read_exact(&mut word)).await.unwrap();
     assert_eq!(&word, b"behind");
@@ -326,16 +348,16 @@ async fn a_stream_continues_through_the_relay_while_the_silent_path_is_still_ope
 
 #[tokio::test]
 async fn both_may_connect_to_each_other_at_once() {
-    let world = World::new(139, wide()).await;
-    let back = world.one.listen(protocol()).unwrap();
-    let peer_record = world.one.reach().network_report().borrow().peer_record();
-    let peer_record_of_other = world.peer_record();
-    let there = world
+    let topology = Topology::new(139, generous_relay()).await;
+    let back = topology.one.listen(protocol()).unwrap();
+    let peer_record = topology.one.reach().network_report().borrow().peer_record();
+    let peer_record_of_other = topology.peer_record();
+    let there = topology
         .one
-        .connect(world.other.local().id, &peer_record_of_other, protocol());
-    let here = world
+        .connect(topology.other.local().id, &peer_record_of_other, protocol());
+    let here = topology
         .other
-        .connect(world.one.local().id, &peer_record, protocol());
+        .connect(topology.one.local().id, &peer_record, protocol());
     // The one must be looked at, or its connection waits in the queue.
     let (there, here, accepted) = soon(async { tokio::join!(there, here, back.accept()) }).await;
     let (there, here) = (there.unwrap(), here.unwrap());
@@ -366,10 +388,10 @@ async fn failure(node: &QuicTransport, to: NodeId, peer_record: &PeerRecord<Quic
 
 #[tokio::test]
 async fn a_failed_connection_reports_the_reason() {
-    let one = node(142, attended(RoleChoice::Server, wide()));
-    let other = node(143, attended(RoleChoice::Server, wide()));
-    let nobody = key(144).node_id();
-    let nowhere = failure(&one, nobody, &PeerRecord::default()).await;
+    let one = node(142, attended(RoleChoice::Server, generous_relay()));
+    let other = node(143, attended(RoleChoice::Server, generous_relay()));
+    let unknown = key(144).node_id();
+    let nowhere = failure(&one, unknown, &PeerRecord::default()).await;
     assert!(nowhere.contains("neither an address nor a relay"), "{nowhere}");
 
     let at_other = PeerRecord {
@@ -379,21 +401,24 @@ async fn a_failed_connection_reports_the_reason() {
         }],
         ..PeerRecord::default()
     };
-    let somebody_else = failure(&one, nobody, &at_other).await;
-    assert!(somebody_else.contains("another node answered"), "{somebody_else}");
+    let wrong_node = failure(&one, unknown, &at_other).await;
+    assert!(wrong_node.contains("another node answered"), "{wrong_node}");
 
     let through_other = PeerRecord {
         relays: vec![other.local()],
         ..PeerRecord::default()
     };
-    let no_place = failure(&one, nobody, &through_other).await;
-    assert!(no_place.contains("no reservation at this relay"), "{no_place}");
+    let no_reservation = failure(&one, unknown, &through_other).await;
+    assert!(
+        no_reservation.contains("no reservation at this relay"),
+        "{no_reservation}"
+    );
 
-    let gone = node(145, attended(RoleChoice::Server, wide()));
+    let gone = node(145, attended(RoleChoice::Server, generous_relay()));
     let contact = gone.local();
     soon(gone.close()).await;
     let peer_record = PeerRecord {
-        relays: vec![Contact::new(nobody, contact.address.clone())],
+        relays: vec![Contact::new(unknown, contact.address.clone())],
         candidates: vec![Candidate {
             address: socket_of(&gone),
             kind: CandidateKind::Mapped,
@@ -418,45 +443,50 @@ async fn a_failed_connection_reports_the_reason() {
 
 #[tokio::test]
 async fn a_peer_that_is_gone_for_good_fails_its_connections_in_time() {
-    let world = World::new(146, wide()).await;
-    let connection = world.connect().await;
+    let topology = Topology::new(146, generous_relay()).await;
+    let connection = topology.connect().await;
     echo(&connection, 1000).await;
-    world.other.silence();
-    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    topology.other.silence();
+    let guard = topology
+        .one
+        .peers
+        .sessions
+        .get_or_open(topology.other.local().id)
+        .unwrap();
     let begun = tokio::time::Instant::now();
     loop {
         let best = guard.session().best().borrow().clone();
         let Some(best) = best else { break };
         best.connection.close(0u32.into(), b"");
-        guard.session().choose();
+        guard.session().select_path();
     }
     drop(guard);
     let error = soon(connection.closed()).await;
     assert!(error.to_string().contains("not found again"), "{error}");
     assert!(begun.elapsed() < std::time::Duration::from_secs(40));
-    drop(world.listener);
+    drop(topology.listener);
 }
 
 #[tokio::test]
 async fn closing_the_transport_ends_its_searches() {
-    let world = World::new(149, wide()).await;
-    world.other.silence();
-    let peer_record = world.peer_record();
-    let peer = world.other.local().id;
-    let connecting = world.one.connect(peer, &peer_record, protocol());
+    let topology = Topology::new(149, generous_relay()).await;
+    topology.other.silence();
+    let peer_record = topology.peer_record();
+    let peer = topology.other.local().id;
+    let connecting = topology.one.connect(peer, &peer_record, protocol());
     let closing = async {
         eventually("it looks", || {
-            !world.one.peers.connector.searches.lock().is_empty()
+            !topology.one.peers.connector.searches.lock().is_empty()
         })
         .await;
-        world.one.close().await;
+        topology.one.close().await;
     };
     let begun = tokio::time::Instant::now();
     let (connected, ()) = soon(async { tokio::join!(connecting, closing) }).await;
     assert!(connected.is_err());
     assert!(begun.elapsed() < std::time::Duration::from_secs(5));
     eventually("nobody looks", || {
-        world.one.peers.connector.searches.lock().is_empty()
+        topology.one.peers.connector.searches.lock().is_empty()
     })
     .await;
 }

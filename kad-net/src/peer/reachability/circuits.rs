@@ -33,7 +33,7 @@ const MAX_CLOSING: usize = 64;
 const MAX_PER_RELAY: usize = 8;
 
 /// Timeout of requests to a relay: a round trip, and a lost packet.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open circuit at a relay. Dropping it closes it there.
 pub(crate) struct Opened {
@@ -116,7 +116,7 @@ pub(crate) struct Closing {
 
 /// Why no circuit was opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotOpened {
+pub(crate) enum RelayError {
     /// There is no connection to the relay.
     #[error("the relay cannot be reached: {0}")]
     NoRelay(QuicError),
@@ -131,7 +131,7 @@ pub(crate) enum NotOpened {
     TooMany,
 }
 
-impl From<NoAnswer> for NotOpened {
+impl From<NoAnswer> for RelayError {
     fn from(why: NoAnswer) -> Self {
         match why {
             NoAnswer::Refused(why) => Self::Refused(why),
@@ -273,10 +273,10 @@ pub(crate) fn begin(network: &Arc<PeerNetwork>, link: &InUse, offer: &CircuitOff
     let sessions = &network.reach.sessions;
     let relay = link.link().peer;
     // Outbound circuits have other limits.
-    let may = offer.side == Side::Opener || !sessions.is_full_of(relay);
+    let may = offer.side == Side::Initiator || !sessions.is_full_of(relay);
     let route = may.then(|| network.sideband.route(link.link().at, offer.session));
     let Some(route) = route.flatten() else {
-        if offer.side == Side::Opener {
+        if offer.side == Side::Initiator {
             let _ = sessions.closing.try_send(Closing {
                 link: link.clone(),
                 session: offer.session,
@@ -317,20 +317,20 @@ pub(crate) async fn open(
     network: &Arc<PeerNetwork>,
     relay: &Contact<QuicAddress>,
     peer: NodeId,
-) -> Result<Opened, NotOpened> {
+) -> Result<Opened, RelayError> {
     let alive = network
         .transport
         .tasks
         .token()
-        .ok_or(NotOpened::NoRelay(QuicError::Closed))?;
+        .ok_or(RelayError::NoRelay(QuicError::Closed))?;
     let (network, relay) = (network.clone(), relay.clone());
     // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
     let opening = tokio::spawn(async move {
         let _alive = alive;
         let request = ReachRequest::Open { to: peer };
         let link = dial::link_at(&network.transport, &relay).await;
-        let link = link.map_err(NotOpened::NoRelay)?;
-        let (answer, new) = ask_or_reconnect(&network, &link, &request, ANSWER_WITHIN).await;
+        let link = link.map_err(RelayError::NoRelay)?;
+        let (answer, new) = ask_or_reconnect(&network, &link, &request, REQUEST_TIMEOUT).await;
         let link = new.unwrap_or(link);
         match answer? {
             ReachAnswer::Opened {
@@ -342,32 +342,32 @@ pub(crate) async fn open(
                 let offer = CircuitOffer {
                     session,
                     peer,
-                    side: Side::Opener,
+                    side: Side::Initiator,
                     peer_host,
                     seen,
                     limits,
                 };
-                begin(&network, &link, &offer).ok_or(NotOpened::TooMany)
+                begin(&network, &link, &offer).ok_or(RelayError::TooMany)
             }
-            _ => Err(NotOpened::Silent),
+            _ => Err(RelayError::Silent),
         }
     });
-    opening.await.unwrap_or(Err(NotOpened::Silent))
+    opening.await.unwrap_or(Err(RelayError::Silent))
 }
 
 /// Asks the relay to coordinate hole punching. Returns the delay before the first packet.
 ///
 /// # Errors
 /// If the relay refuses.
-pub(crate) async fn meet(network: &PeerNetwork, opened: &Opened) -> Result<Duration, NotOpened> {
+pub(crate) async fn meet(network: &PeerNetwork, opened: &Opened) -> Result<Duration, RelayError> {
     let request = ReachRequest::Meet {
         session: opened.session,
     };
-    let (answer, _) = ask_or_reconnect(network, &opened.link(), &request, ANSWER_WITHIN).await;
+    let (answer, _) = ask_or_reconnect(network, &opened.link(), &request, REQUEST_TIMEOUT).await;
     match answer {
         Ok(ReachAnswer::Meet { wait }) => Ok(wait),
         Err(why) => Err(why.into()),
-        _ => Err(NotOpened::Silent),
+        _ => Err(RelayError::Silent),
     }
 }
 

@@ -20,11 +20,11 @@ pub(crate) async fn ask(
     network: &PeerNetwork,
     link: &InUse,
     request: &ReachRequest,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<ReachAnswer, NoAnswer> {
     let frame = request.encode().map_err(|_| NoAnswer::Silent)?;
     let asked = rpc::ask(&network.transport, link, STREAM_REACH, frame);
-    let answer = match tokio::time::timeout(within, asked).await {
+    let answer = match tokio::time::timeout(timeout, asked).await {
         Ok(Ok((frame, _))) => frame,
         Ok(Err(broken)) => return Err(no_answer(&broken.error)),
         Err(_) => return Err(NoAnswer::Silent),
@@ -43,17 +43,17 @@ pub(crate) async fn ask_or_reconnect(
     network: &PeerNetwork,
     link: &InUse,
     request: &ReachRequest,
-    within: Duration,
+    timeout: Duration,
 ) -> (Result<ReachAnswer, NoAnswer>, Option<InUse>) {
     const MOVED: Result<ReachAnswer, NoAnswer> = Err(NoAnswer::Refused(ReachRefusal::AddressChanged));
-    let (mut answer, mut new) = (ask(network, link, request, within).await, None);
+    let (mut answer, mut new) = (ask(network, link, request, timeout).await, None);
     let held = link.link();
     if answer == MOVED && held.dialled {
         network.transport.pool.discard(held);
         let peer = Contact::new(held.peer, held.at.into());
         new = dial::link_at(&network.transport, &peer).await.ok();
         answer = match &new {
-            Some(new) => ask(network, new, request, within).await,
+            Some(new) => ask(network, new, request, timeout).await,
             None => Err(NoAnswer::Silent),
         };
     }

@@ -122,7 +122,7 @@ mod tests {
             ..NetworkReport::new(Role::Client)
         };
         let peer_record = network_report.peer_record();
-        let told: Vec<_> = peer_record
+        let described: Vec<_> = peer_record
             .candidates
             .iter()
             .map(|candidate| (candidate.kind, candidate.address.to_string()))
@@ -134,7 +134,7 @@ mod tests {
             (CandidateKind::Mapped, "8.8.8.8:4003"),
             (CandidateKind::Observed, "8.8.8.8:4001"),
         ];
-        assert_eq!(told, expected.map(|(kind, text)| (kind, text.to_owned())));
+        assert_eq!(described, expected.map(|(kind, text)| (kind, text.to_owned())));
         assert!(!peer_record.is_server);
         assert!(
             PeerRecord::decode(&peer_record.encode().unwrap(), crate::wire::Scope::Any).unwrap()

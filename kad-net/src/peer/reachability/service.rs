@@ -26,7 +26,7 @@ use crate::nat::observation::Family;
 use crate::nat::reachability::Role;
 use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
-use crate::peer::sideband::{Called, Packet, Probed};
+use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
 use crate::peer::waiting::until;
 use crate::quic::address::{QuicAddress, is_virtual};
 use crate::quic::dial;
@@ -38,32 +38,32 @@ use crate::wire::Scope;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
 /// Pending requests of this node, mostly about closed circuits. Full: further ones count as not answered.
-const MAX_ASKING: usize = 512;
+const MAX_PENDING_REQUESTS: usize = 512;
 
 /// Interval of checks of the pooled connections.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Shortest interval of refreshes because of silent paths, so that malicious peers cannot cause more.
-const SUSPICIONS_APART: Duration = Duration::from_secs(2);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout of requests: a round trip, and lost packets.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout of CHECK, for which the peer asks another node first, and of RESERVE with its dial; a little less than the
 /// state machines wait.
-const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(9);
+const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Claimed addresses of servers that are dialled per second.
-const DIALLED_AT_ONCE: usize = 3;
+const CLAIMS_PER_TICK: usize = 3;
 
 /// Time without a result after which the log has a hint for the operator.
-const PATIENCE: Duration = Duration::from_secs(180);
+const UNDECIDED_HINT_DELAY: Duration = Duration::from_secs(180);
 
 /// A pending request of this node, or a dial.
-type Asking = Pin<Box<dyn Future<Output = Ended> + Send>>;
+type PendingRequest = Pin<Box<dyn Future<Output = Completion> + Send>>;
 
 /// A finished request or dial.
-enum Ended {
+enum Completion {
     /// A request of the agent, with a new connection to the peer if the address of this node had changed.
     Answered {
         peer: NodeId,
@@ -81,7 +81,7 @@ enum Ended {
 }
 
 /// The state of the task that drives the NAT agent.
-pub(crate) struct Driver {
+pub(crate) struct Service {
     network: Arc<PeerNetwork>,
     alive: TaskToken,
     agent: Agent,
@@ -89,11 +89,11 @@ pub(crate) struct Driver {
     relays: BTreeMap<NodeId, InUse>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
     clients: BTreeMap<NodeId, InUse>,
-    asking: FuturesUnordered<Asking>,
+    pending: FuturesUnordered<PendingRequest>,
     requests: mpsc::Receiver<Request>,
     closed: mpsc::Receiver<Closing>,
-    probes: mpsc::Receiver<Probed>,
-    calls: mpsc::Receiver<Called>,
+    probes: mpsc::Receiver<ReceivedProbe>,
+    connections: mpsc::Receiver<AcceptedConnection>,
     next_tick: Instant,
     /// Interval of refreshes at relays.
     refresh: Duration,
@@ -125,7 +125,7 @@ pub(crate) fn seed(keypair: &Keypair) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-impl Driver {
+impl Service {
     /// `None` if there is one already.
     pub(crate) fn new(start: Start) -> Option<Self> {
         let Start {
@@ -152,11 +152,11 @@ impl Driver {
         Some(Self {
             closed: network.reach.sessions.closed()?,
             probes: network.sideband.probes()?,
-            calls: network.sideband.calls()?,
+            connections: network.sideband.connections()?,
             agent: Agent::new(agent, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),
-            asking: FuturesUnordered::new(),
+            pending: FuturesUnordered::new(),
             next_tick: Instant::ZERO,
             refresh: config.keep,
             refresh_circuits_at: Instant::ZERO,
@@ -171,26 +171,26 @@ impl Driver {
     /// Runs until the transport is closed.
     pub(crate) async fn run(mut self) {
         let network = self.network.clone();
-        let mut suspicions = network.sessions.silences();
-        self.on_news();
+        let mut silent_paths = network.sessions.silences();
+        self.on_local_change();
         loop {
             self.publish();
-            let due = self.due().map(|due| network.at(due));
+            let due = self.next_deadline().map(|due| network.at(due));
             tokio::select! {
-                Some(ended) = self.asking.next(), if !self.asking.is_empty() => self.on_ended(ended),
-                () = until(due) => self.on_time(),
-                () = network.reach.news.notified() => self.on_news(),
-                Ok(()) = suspicions.changed() => self.on_suspicion(),
+                Some(completion) = self.pending.next(), if !self.pending.is_empty() => self.on_completion(completion),
+                () = until(due) => self.on_timeout(),
+                () = network.reach.wakeup.notified() => self.on_local_change(),
+                Ok(()) = silent_paths.changed() => self.on_silent_path(),
                 Some(Closing { link, session }) = self.closed.recv() => {
                     self.notify(link, ReachRequest::Close { session });
                 }
-                Some(Probed { from, nonce, is_unsolicited }) = self.probes.recv() => {
+                Some(ReceivedProbe { from, nonce, is_unsolicited }) = self.probes.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a probe has arrived");
-                    self.feed(Event::Probed { from, nonce, is_unsolicited });
+                    self.handle(Event::Probed { from, nonce, is_unsolicited });
                 }
-                Some(Called { from, is_unsolicited }) = self.calls.recv() => {
+                Some(AcceptedConnection { from, is_unsolicited }) = self.connections.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a peer has connected");
-                    self.feed(Event::Called { from, is_unsolicited });
+                    self.handle(Event::Called { from, is_unsolicited });
                 }
                 request = self.requests.recv() => match request {
                     Some(request) => self.on_inbound(request),
@@ -204,7 +204,7 @@ impl Driver {
         self.network.now()
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let relay = self.network.sideband.relay().map(Mutex::lock);
         let ticks = self.agent.asks()
             || !self.clients.is_empty()
@@ -222,12 +222,12 @@ impl Driver {
         .min()
     }
 
-    fn on_time(&mut self) {
+    fn on_timeout(&mut self) {
         let now = self.now();
-        self.feed(Event::Timeout);
+        self.handle(Event::Timeout);
         if self.suspected.1 && self.suspected.0 <= now {
             self.suspected.1 = false;
-            self.feed(Event::PathSuspected);
+            self.handle(Event::PathSuspected);
             self.refresh_circuits_at = now;
             self.next_tick = now;
         }
@@ -242,10 +242,15 @@ impl Driver {
     }
 
     /// The addresses or connections of this node have changed.
-    fn on_news(&mut self) {
-        self.feed(Event::LocalNetwork(self.network.reach.local_network()));
-        if self.network.reach.alone.swap(false, Ordering::Relaxed) {
-            self.feed(Event::Alone);
+    fn on_local_change(&mut self) {
+        self.handle(Event::LocalNetwork(self.network.reach.local_network()));
+        if self
+            .network
+            .reach
+            .presumes_reachable
+            .swap(false, Ordering::Relaxed)
+        {
+            self.handle(Event::Alone);
         }
         self.check_held_connections();
         if self.agent.is_eager() || self.agent.scope() == Scope::Any {
@@ -254,25 +259,25 @@ impl Driver {
     }
 
     /// A path has fallen silent, perhaps because the address of this node has changed.
-    fn on_suspicion(&mut self) {
+    fn on_silent_path(&mut self) {
         let (latest, is_due) = self.suspected;
         if !is_due {
-            self.suspected = (self.now().max(latest + SUSPICIONS_APART), true);
+            self.suspected = (self.now().max(latest + MIN_REFRESH_INTERVAL), true);
         }
     }
 
     /// Passes an event to the agent, and carries out its actions.
-    fn feed(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         let mut out = Vec::new();
         let network = self.network.clone();
         let mut relay = network.sideband.relay().map(Mutex::lock);
         self.agent
             .handle(network.now(), relay.as_deref_mut(), event, &mut out);
         drop(relay);
-        self.act(out);
+        self.perform(out);
     }
 
-    fn act(&mut self, actions: Vec<Action>) {
+    fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Ask { peer, request } => self.ask_peer(peer, request),
@@ -289,7 +294,7 @@ impl Driver {
                     tracing::info!(
                         "this node has connected to nodes of the internet, and now checks whether others can reach it there"
                     );
-                    self.network.connector.went_public();
+                    self.network.connector.enter_public_scope();
                 }
                 Action::Role(role) => tracing::info!(?role, "the reachability checks have chosen the mode"),
             }
@@ -298,9 +303,9 @@ impl Driver {
         self.relays.retain(|relay, _| agent.has_reservation_at(relay));
     }
 
-    fn on_ended(&mut self, ended: Ended) {
-        match ended {
-            Ended::Answered {
+    fn on_completion(&mut self, completion: Completion) {
+        match completion {
+            Completion::Answered {
                 peer,
                 request,
                 answer,
@@ -309,24 +314,24 @@ impl Driver {
                 if let (Some(held), Some(new)) = (self.relays.get_mut(&peer), new) {
                     *held = new;
                 }
-                self.feed(Event::Answered {
+                self.handle(Event::Answered {
                     peer,
                     request,
                     answer,
                 });
             }
-            Ended::Reserved { relay, answer } => {
+            Completion::Reserved { relay, answer } => {
                 let answer = answer.map(|(link, answer)| {
                     self.relays.insert(relay, link);
                     answer
                 });
-                self.feed(Event::Answered {
+                self.handle(Event::Answered {
                     peer: relay,
                     request: ReachRequest::Reserve,
                     answer,
                 });
             }
-            Ended::Nothing => {}
+            Completion::Nothing => {}
         }
     }
 
@@ -340,19 +345,19 @@ impl Driver {
 
     /// Sends a request of the agent.
     fn ask_peer(&self, peer: NodeId, request: ReachRequest) {
-        let has_room = self.asking.len() < MAX_ASKING;
-        let link = self.connection(&peer).filter(|_| has_room);
+        let is_within_limit = self.pending.len() < MAX_PENDING_REQUESTS;
+        let link = self.connection(&peer).filter(|_| is_within_limit);
         let network = self.network.clone();
-        let within = match request {
-            ReachRequest::Check { .. } => LONG_ANSWER_WITHIN,
-            _ => ANSWER_WITHIN,
+        let timeout = match request {
+            ReachRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         };
-        self.asking.push(Box::pin(async move {
+        self.pending.push(Box::pin(async move {
             let (answer, new) = match link {
-                Some(link) => ask_or_reconnect(&network, &link, &request, within).await,
+                Some(link) => ask_or_reconnect(&network, &link, &request, timeout).await,
                 None => (Err(NoAnswer::Silent), None),
             };
-            Ended::Answered {
+            Completion::Answered {
                 peer,
                 request,
                 answer,
@@ -367,31 +372,31 @@ impl Driver {
         let reached = network.transport.reached.place(now, &relay, Family::of(at.ip()));
         // A claimed address may be that of a third party.
         let may_dial = reached == Some(at) || network.connector.may_dial(now, at.ip());
-        let asking = async move {
+        let pending = async move {
             if !may_dial {
                 return Err(NoAnswer::Refused(ReachRefusal::Busy));
             }
             let link = dial::link_at(&network.transport, &Contact::new(relay, at.into())).await;
             let link = link.map_err(|_| NoAnswer::Silent)?;
             let reserve = ReachRequest::Reserve;
-            let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_ANSWER_WITHIN).await;
+            let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_REQUEST_TIMEOUT).await;
             Ok((new.unwrap_or(link), answer?))
         };
-        self.asking.push(Box::pin(async move {
-            let answer = tokio::time::timeout(LONG_ANSWER_WITHIN, asking).await;
+        self.pending.push(Box::pin(async move {
+            let answer = tokio::time::timeout(LONG_REQUEST_TIMEOUT, pending).await;
             let answer = answer.unwrap_or(Err(NoAnswer::Silent));
-            Ended::Reserved { relay, answer }
+            Completion::Reserved { relay, answer }
         }));
     }
 
     /// Sends a request whose answer does not matter, if there is room.
     fn notify(&self, link: InUse, request: ReachRequest) {
-        if self.asking.len() < MAX_ASKING {
+        if self.pending.len() < MAX_PENDING_REQUESTS {
             let network = self.network.clone();
-            self.asking.push(Box::pin(async move {
+            self.pending.push(Box::pin(async move {
                 // The answer does not matter.
-                let _ = ask(&network, &link, &request, ANSWER_WITHIN).await;
-                Ended::Nothing
+                let _ = ask(&network, &link, &request, REQUEST_TIMEOUT).await;
+                Completion::Nothing
             }));
         }
     }
@@ -413,14 +418,14 @@ impl Driver {
         let routes = routes
             .filter(|family| !transport.is_udp || has_default_route(*family))
             .collect();
-        self.feed(Event::Connections { open, routes });
+        self.handle(Event::Connections { open, routes });
     }
 
     /// Detects closed connections to relays and of clients.
     fn check_held_connections(&mut self) {
         let relays = self.relays.extract_if(.., |_, link| !is_open(link.link()));
         for (relay, _) in relays.collect::<Vec<_>>() {
-            self.feed(Event::RelayGone { relay });
+            self.handle(Event::RelayGone { relay });
         }
         if let Some(relay) = self.network.sideband.relay().map(Mutex::lock) {
             self.clients.retain(|peer, _| relay.knows(*peer));
@@ -430,7 +435,7 @@ impl Driver {
             // The peer may have opened another connection meanwhile.
             match self.network.transport.pool.open(&peer) {
                 Some(other) if is_open(other.link()) => drop(self.clients.insert(peer, other)),
-                _ => self.feed(Event::ClientGone { peer }),
+                _ => self.handle(Event::ClientGone { peer }),
             }
         }
     }
@@ -455,18 +460,21 @@ impl Driver {
             return;
         }
         let transport = &self.network.transport;
-        let claims = transport.reached.take_claims(DIALLED_AT_ONCE);
+        let claims = transport.reached.take_claims(CLAIMS_PER_TICK);
         let is_server = self.agent.role() == Role::Server;
         for (peer, at) in claims.into_iter().filter(|_| is_server) {
             let is_usable = self.agent.scope().admits(at)
                 && transport.endpoint_for(at.ip()).is_some()
                 && has_route(at.ip());
-            if is_usable && self.network.connector.may_dial(now, at.ip()) && self.asking.len() < MAX_ASKING {
+            if is_usable
+                && self.network.connector.may_dial(now, at.ip())
+                && self.pending.len() < MAX_PENDING_REQUESTS
+            {
                 let transport = transport.clone();
-                self.asking.push(Box::pin(async move {
+                self.pending.push(Box::pin(async move {
                     // `dial` records the result.
                     let _ = dial::dial(&transport, &at.into(), Some(peer)).await;
-                    Ended::Nothing
+                    Completion::Nothing
                 }));
             }
         }
@@ -474,9 +482,9 @@ impl Driver {
 
     fn publish(&self) {
         let (reach, agent) = (&self.network.reach, &self.agent);
-        reach.eager.store(agent.is_eager(), Ordering::Relaxed);
+        reach.is_eager.store(agent.is_eager(), Ordering::Relaxed);
         reach
-            .private
+            .is_private
             .store(agent.scope() == Scope::Any, Ordering::Relaxed);
         let relay = |(relay, at, also): (NodeId, SocketAddr, Option<SocketAddr>)| {
             let both = also.and_then(|also| QuicAddress::new(&[at, also]));
@@ -504,7 +512,7 @@ impl Driver {
 
     /// Logs once that the checks have no result.
     fn warn_if_undecided(&mut self, now: Instant) {
-        if self.has_warned || !self.agent.is_undecided() || now.since(Instant::ZERO) < PATIENCE {
+        if self.has_warned || !self.agent.is_undecided() || now.since(Instant::ZERO) < UNDECIDED_HINT_DELAY {
             return;
         }
         self.has_warned = true;
@@ -512,7 +520,7 @@ impl Driver {
             servers = self.agent.servers(),
             "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
              client mode; if others can reach this machine, start it with --role server",
-            PATIENCE.as_secs() / 60
+            UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }
 }

@@ -37,7 +37,7 @@ use crate::wire::reach::{ReachAnswer, ReachRequest};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a busy machine, and for checks that are seconds apart.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn network() -> NetworkId {
     NetworkId::new("test", &Parameters::default())
@@ -86,8 +86,8 @@ pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
 /// Servers on these hosts, each of which has dialled the three behind it: helpers whose targets are known to them.
 async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
     let all: Vec<_> = hosts.map(server).collect();
-    for (place, one) in all.iter().enumerate() {
-        for other in all.iter().cycle().skip(place + 1).take(3) {
+    for (index, one) in all.iter().enumerate() {
+        for other in all.iter().cycle().skip(index + 1).take(3) {
             dial(one, other).await;
         }
     }
@@ -104,17 +104,17 @@ pub(crate) async fn dial(from: &QuicTransport, to: &QuicTransport) {
 }
 
 pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
 }
 
 /// Waits until a node stands like that.
-pub(crate) async fn stands(
+pub(crate) async fn wait_for_report(
     node: &QuicTransport,
     what: &str,
-    is_so: impl FnMut(&NetworkReport) -> bool,
+    predicate: impl FnMut(&NetworkReport) -> bool,
 ) -> NetworkReport {
     let mut network_report = node.reach().network_report();
-    let waited = tokio::time::timeout(PATIENCE, network_report.wait_for(is_so)).await;
+    let waited = tokio::time::timeout(TIMEOUT, network_report.wait_for(predicate)).await;
     match waited {
         Ok(Ok(network_report)) => network_report.clone(),
         _ => panic!("it never {what}: {:?}", node.reach()),
@@ -123,7 +123,7 @@ pub(crate) async fn stands(
 
 /// Waits until something that other tasks bring about is true.
 pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(tokio::time::Instant::now() < end, "never came true: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -131,8 +131,8 @@ pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 /// Only hosts that the node has sent something to get through to it, as behind most NATs.
-pub(crate) fn wall(node: &QuicTransport) {
-    node.peers.sideband.between.walled.store(true, Relaxed);
+pub(crate) fn enable_filtering(node: &QuicTransport) {
+    node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
 
 async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
@@ -140,13 +140,13 @@ async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
     linked.map(|(link, _)| link).unwrap()
 }
 
-async fn question(
+async fn request_once(
     from: &QuicTransport,
     to: &Contact<QuicAddress>,
     request: &ReachRequest,
 ) -> Result<ReachAnswer, NoAnswer> {
     let link = link(from, to).await;
-    ask(&from.peers, &link, request, PATIENCE).await
+    ask(&from.peers, &link, request, TIMEOUT).await
 }
 
 pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {

@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
 use super::header::{Answer, ConnectionId, Header, NoHeader, STREAM_APPLICATION};
-use super::path::Path;
-use super::{LivePath, PeerSession};
+use super::path::PathInfo;
+use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -24,7 +24,7 @@ pub(crate) const STREAM_REACH: u8 = 0x02;
 /// A request about NAT traversal on a path; its first byte is already read.
 pub(crate) struct ReachStream {
     pub(crate) session: Arc<PeerSession>,
-    pub(crate) path: Arc<LivePath>,
+    pub(crate) path: Arc<Path>,
     pub(crate) send: SendStream,
     pub(crate) recv: RecvStream,
 }
@@ -33,7 +33,7 @@ pub(crate) struct ReachStream {
 pub(crate) type OnReach = Box<dyn Fn(ReachStream) + Send + Sync>;
 
 /// Accepts the QUIC connection of an application connection, once the peer has requested that.
-pub(crate) async fn accept_carrier(
+pub(crate) async fn accept_connection(
     network: &Arc<PeerNetwork>,
     connection: Connection,
     peer: kad_core::NodeId,
@@ -41,10 +41,10 @@ pub(crate) async fn accept_carrier(
 ) {
     // The path and the request on it may arrive a moment later.
     let from = network.transport.source(connection.remote_address().ip());
-    let guard = network.sessions.with_caller(peer, from);
+    let guard = network.sessions.get_or_accept(peer, from);
     let asked = async {
         match &guard {
-            Ok(guard) => Some(guard.session().asked(&id).await),
+            Ok(guard) => Some(guard.session().wait_for_connection(&id).await),
             Err(_) => None,
         }
     };
@@ -58,23 +58,23 @@ pub(crate) async fn accept_carrier(
 }
 
 /// Accepts a path from an authenticated peer.
-pub(crate) fn accepted(
+pub(crate) fn accept_path(
     network: &Arc<PeerNetwork>,
     connection: Connection,
     peer: kad_core::NodeId,
-    mut path: Path,
+    mut path: PathInfo,
 ) {
-    let place = network
+    let permit = network
         .paths
         .take(network.transport.source(connection.remote_address().ip()));
     let from = network.transport.source(path.remote.ip());
-    let Some((place, Ok(guard))) = place.map(|place| (place, network.sessions.with_caller(peer, from)))
+    let Some((permit, Ok(guard))) = permit.map(|permit| (permit, network.sessions.get_or_accept(peer, from)))
     else {
         network.transport.counters.refused.fetch_add(1, Relaxed);
         connection.close(code::BUSY, b"");
         return;
     };
-    path.keep = Some(Box::new((place, path.keep.take())));
+    path.resources = Some(Box::new((permit, path.resources.take())));
     network.transport.counters.accepted.fetch_add(1, Relaxed);
     if !guard.session().add_path(connection, path) {
         network.transport.counters.refused.fetch_add(1, Relaxed);
@@ -82,13 +82,13 @@ pub(crate) fn accepted(
 }
 
 /// Serves a path until it ends.
-pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<LivePath>, alive: TaskToken) {
+pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>, alive: TaskToken) {
     let connection = path.connection.clone();
     loop {
         tokio::select! {
             accepted = connection.accept_bi() => {
                 let Ok((send, recv)) = accepted else { break };
-                tokio::spawn(take_stream(session.clone(), path.clone(), send, recv, alive.clone()));
+                tokio::spawn(serve_stream(session.clone(), path.clone(), send, recv, alive.clone()));
             }
             // Datagrams are only pings.
             datagram = connection.read_datagram() => if datagram.is_err() { break },
@@ -103,9 +103,9 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<LivePath>, alive:
 }
 
 /// Reads the type of a stream, within the deadline. The limit on open streams bounds the number of these tasks.
-async fn take_stream(
+async fn serve_stream(
     session: Arc<PeerSession>,
-    path: Arc<LivePath>,
+    path: Arc<Path>,
     mut send: SendStream,
     mut recv: RecvStream,
     _alive: TaskToken,
@@ -138,14 +138,14 @@ async fn take_stream(
         Err(_) => return refuse(&session, &mut send, &mut recv, code::TOO_SLOW),
     };
     let answer = match header {
-        Header::Connect { id, protocol } => session.connected(id, protocol),
+        Header::Connect { id, protocol } => session.on_connect_request(id, protocol),
         Header::Known { id } => match session.connection(&id) {
             Some(_) => Answer::Accepted,
             None => Answer::NotListening,
         },
         Header::Path { kind } => {
             path.set_kind(kind);
-            session.choose();
+            session.select_path();
             Answer::Accepted
         }
     };
@@ -155,13 +155,13 @@ async fn take_stream(
 }
 
 /// Reports the kind of a dialled path to the peer. Otherwise the peer judges it by the address.
-pub(crate) async fn report_kind(path: Arc<LivePath>, _alive: TaskToken) {
+pub(crate) async fn report_kind(path: Arc<Path>, _alive: TaskToken) {
     let kind = path.kind();
     let _ = ask(&path, &Header::Path { kind }).await;
 }
 
 /// Sends a header and reads the answer of one byte. `None` if the answer is unknown.
-pub(crate) async fn ask(path: &LivePath, header: &Header) -> Result<Option<Answer>, quinn::ConnectionError> {
+pub(crate) async fn ask(path: &Path, header: &Header) -> Result<Option<Answer>, quinn::ConnectionError> {
     let (mut send, mut recv) = path.connection.open_bi().await?;
     if send.write_chunk(header.bytes()).await.is_ok() {
         let _ = send.finish();

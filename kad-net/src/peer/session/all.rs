@@ -18,7 +18,7 @@ use super::listener::ListenError;
 use super::windows::Windows;
 use super::{PeerSession, SessionGuard};
 use crate::mutex::Mutex;
-use crate::peer::virtual_socket::Dialler;
+use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -28,7 +28,7 @@ pub(crate) const MAX_PEERS: usize = 128;
 
 /// The same limit for sessions that peers open, so that there is room for outbound ones. If all have
 /// connections, the address group with the most sessions loses its newest.
-const MAX_CALLERS: usize = 96;
+const MAX_INBOUND_PEERS: usize = 96;
 
 /// Protocols with a listener. Full: no further listener is possible.
 const MAX_LISTENERS: usize = 256;
@@ -46,14 +46,14 @@ pub(crate) struct PeerSessions {
     /// Refused streams of peers.
     pub(crate) refused_streams: AtomicU64,
     pub(crate) windows: Windows,
-    pub(crate) dialler: Dialler,
+    pub(crate) endpoints: EndpointFactory,
     pub(crate) runtime: tokio::runtime::Handle,
     /// How many times a path has fallen silent.
     silences: watch::Sender<u64>,
     /// `None` once the transport is closed.
     alive: Mutex<Option<TaskToken>>,
     random: RandomState,
-    drawn: AtomicU64,
+    counter: AtomicU64,
 }
 
 #[derive(Default)]
@@ -64,12 +64,12 @@ struct Inner {
 
 impl Inner {
     /// The inbound session that gives way to a caller; `None` if the address group of the caller has the most.
-    fn displaced_by(&self, caller: Source) -> Option<Arc<PeerSession>> {
+    fn displaced_by(&self, source: Source) -> Option<Arc<PeerSession>> {
         let held = self.peers.values().filter_map(|session| {
             let (source, opened) = session.inbound?;
             Some((Some(session), source, opened))
         });
-        first_to_leave(held.chain([(None, caller, Instant::now())]))?.cloned()
+        first_to_leave(held.chain([(None, source, Instant::now())]))?.cloned()
     }
 }
 
@@ -78,7 +78,7 @@ impl PeerSessions {
         local: NodeId,
         limits: &QuicLimits,
         alive: Option<TaskToken>,
-        dialler: Dialler,
+        endpoints: EndpointFactory,
     ) -> Arc<Self> {
         Arc::new(Self {
             local,
@@ -89,12 +89,12 @@ impl PeerSessions {
             on_reach: OnceLock::new(),
             refused_streams: AtomicU64::new(0),
             windows: Windows::default(),
-            dialler,
+            endpoints,
             runtime: tokio::runtime::Handle::current(),
             silences: watch::Sender::new(0),
             alive: Mutex::new(alive),
             random: RandomState::new(),
-            drawn: AtomicU64::new(0),
+            counter: AtomicU64::new(0),
         })
     }
 
@@ -102,12 +102,12 @@ impl PeerSessions {
     ///
     /// # Errors
     /// [`ConnectError::TooMany`], [`ConnectError::Ourselves`], [`ConnectError::Closed`].
-    pub(crate) fn with(self: &Arc<Self>, peer: NodeId) -> Result<SessionGuard, ConnectError> {
+    pub(crate) fn get_or_open(self: &Arc<Self>, peer: NodeId) -> Result<SessionGuard, ConnectError> {
         self.open(peer, None)
     }
 
     /// The same for a peer that has connected by itself; these leave room for outbound sessions.
-    pub(crate) fn with_caller(
+    pub(crate) fn get_or_accept(
         self: &Arc<Self>,
         peer: NodeId,
         from: Source,
@@ -115,7 +115,7 @@ impl PeerSessions {
         self.open(peer, Some(from))
     }
 
-    fn open(self: &Arc<Self>, peer: NodeId, caller: Option<Source>) -> Result<SessionGuard, ConnectError> {
+    fn open(self: &Arc<Self>, peer: NodeId, source: Option<Source>) -> Result<SessionGuard, ConnectError> {
         if peer == self.local {
             return Err(ConnectError::Ourselves);
         }
@@ -126,22 +126,26 @@ impl PeerSessions {
         if let Some(guard) = inner.peers.get(&peer).and_then(PeerSession::guard) {
             return Ok(guard);
         }
-        let most = if caller.is_some() { MAX_CALLERS } else { MAX_PEERS };
-        if inner.peers.len() >= most && !inner.peers.contains_key(&peer) {
+        let limit = if source.is_some() {
+            MAX_INBOUND_PEERS
+        } else {
+            MAX_PEERS
+        };
+        if inner.peers.len() >= limit && !inner.peers.contains_key(&peer) {
             // The one unused for longest, as a new peer may be about to open a connection.
             let unused = inner
                 .peers
                 .values()
-                .filter_map(|session| Some((session.inner.lock().unused()?, session)))
+                .filter_map(|session| Some((session.inner.lock().eviction_key()?, session)))
                 .min_by_key(|(unused, _)| *unused)
                 .map(|(_, session)| session.clone());
-            let leaver = unused
-                .or_else(|| inner.displaced_by(caller?))
+            let evicted = unused
+                .or_else(|| inner.displaced_by(source?))
                 .ok_or(ConnectError::TooMany)?;
-            leaver.end(&ConnectionError::ClosedHere, code::UNUSED);
-            inner.peers.remove(&leaver.peer);
+            evicted.end(&ConnectionError::ClosedHere, code::UNUSED);
+            inner.peers.remove(&evicted.peer);
         }
-        let session = PeerSession::new(peer, caller, self.clone());
+        let session = PeerSession::new(peer, source, self.clone());
         let Some(guard) = session.guard() else {
             return Err(ConnectError::Closed);
         };
@@ -207,10 +211,10 @@ impl PeerSessions {
     }
 
     /// A new connection id. It need not be secret, as only the authenticated peer may use it.
-    pub(crate) fn draw_id(&self) -> ConnectionId {
+    pub(crate) fn new_connection_id(&self) -> ConnectionId {
         let [high, low] = [0; 2].map(|_| {
-            let drawn = self.drawn.fetch_add(1, Ordering::Relaxed);
-            u128::from(self.random.hash_one(drawn))
+            let counter = self.counter.fetch_add(1, Ordering::Relaxed);
+            u128::from(self.random.hash_one(counter))
         });
         ConnectionId(high << 64 | low)
     }

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 pub(crate) use self::error::{ConnectError, ConnectionError, DatagramError};
 pub(crate) use self::protocol::Protocol;
-pub(crate) use self::state::State;
+pub(crate) use self::state::ConnectionState;
 
 use self::stream::Stream;
 #[cfg(doc)]
@@ -36,22 +36,24 @@ pub struct Connection {
 }
 
 /// Closes the connection when the application drops it.
-pub(crate) struct Handle(pub(crate) Arc<State>);
+pub(crate) struct Handle(pub(crate) Arc<ConnectionState>);
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.session.forget(&self.0, ConnectionError::ClosedHere);
+        self.0
+            .session
+            .close_connection(&self.0, ConnectionError::ClosedHere);
     }
 }
 
 impl Connection {
-    pub(crate) fn new(state: Arc<State>) -> Self {
+    pub(crate) fn new(state: Arc<ConnectionState>) -> Self {
         Self {
             handle: Arc::new(Handle(state)),
         }
     }
 
-    pub(crate) fn state(&self) -> &Arc<State> {
+    pub(crate) fn state(&self) -> &Arc<ConnectionState> {
         &self.handle.0
     }
 
@@ -156,21 +158,21 @@ impl Connection {
         let state = self.state();
         let mut ended = state.ended();
         tokio::select! {
-            () = state.until_delivered() => {}
+            () = state.all_delivered() => {}
             _ = ended_with(&mut ended) => {}
         }
         let delivered = state.has_delivered();
         tokio::select! {
-            _ = tokio::time::timeout(GOODBYE, state.until_reported()) => {}
+            _ = tokio::time::timeout(READ_REPORT_TIMEOUT, state.reads_reported()) => {}
             _ = ended_with(&mut ended) => {}
         }
-        state.session.forget(state, ConnectionError::ClosedHere);
+        state.session.close_connection(state, ConnectionError::ClosedHere);
         delivered
     }
 }
 
 /// Longest wait until the peer knows which of its streams were read: a few round trips and a retransmission.
-const GOODBYE: Duration = Duration::from_secs(5);
+const READ_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -31,7 +31,7 @@ impl ConnectionId {
     }
 
     /// The id in such a server name.
-    pub(crate) fn of_name(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         let digits = name.strip_prefix(NAME_PREFIX)?;
         let number = u128::from_str_radix(digits, 16).ok()?;
         let is_plain = digits.len() == 2 * Self::BYTES && !digits.starts_with('+');
@@ -71,7 +71,7 @@ impl From<ReadExactError> for NoHeader {
 impl Header {
     /// The encoded header with the type byte of the stream.
     pub(crate) fn bytes(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(LONGEST);
+        let mut out = BytesMut::with_capacity(LONGEST_HEADER);
         out.put_u8(STREAM_APPLICATION);
         match self {
             Self::Connect { id, protocol } => {
@@ -175,7 +175,7 @@ const KNOWN: u8 = 2;
 const PATH: u8 = 4;
 
 /// Bytes of a CONNECT with the longest protocol.
-const LONGEST: usize = 2 + ConnectionId::BYTES + 1 + MAX_PROTOCOL;
+const LONGEST_HEADER: usize = 2 + ConnectionId::BYTES + 1 + MAX_PROTOCOL;
 
 #[cfg(test)]
 mod tests {
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     /// The lines of the block in the document that says what the bytes are.
-    fn told() -> BTreeMap<String, String> {
+    fn described() -> BTreeMap<String, String> {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
         let text = std::fs::read_to_string(path).unwrap();
         let (_, block) = text.split_once("```application-vectors\n").unwrap();
@@ -219,16 +219,16 @@ mod tests {
                 )
             })
             .collect();
-        assert_eq!(told(), actual);
+        assert_eq!(described(), actual);
     }
 
     #[test]
     fn a_server_name_contains_the_connection_id() {
         let id = ConnectionId(u128::from_be_bytes(std::array::from_fn(|n| n as u8)));
         assert_eq!(id.name(), "c000102030405060708090a0b0c0d0e0f");
-        assert_eq!(ConnectionId::of_name(&id.name()), Some(id));
+        assert_eq!(ConnectionId::from_name(&id.name()), Some(id));
         for other in ["nkad", "c", "c0f", "c+00102030405060708090a0b0c0d0e0f", ""] {
-            assert_eq!(ConnectionId::of_name(other), None, "{other}");
+            assert_eq!(ConnectionId::from_name(other), None, "{other}");
         }
     }
 }

@@ -7,7 +7,7 @@ use tokio::sync::{Mutex, mpsc};
 use super::connection::{Connection, Protocol};
 
 /// Connections of one protocol that wait to be accepted. Full: the peer gets the answer busy.
-pub(crate) const MAX_WAITING: usize = 32;
+pub(crate) const MAX_BACKLOG: usize = 32;
 
 /// Accepts the connections of peers for one protocol. Dropping it closes those that wait.
 pub struct Listener {
@@ -18,7 +18,7 @@ pub struct Listener {
 impl Listener {
     /// The listener and its queue.
     pub(crate) fn new(protocol: Protocol) -> (Self, mpsc::Sender<Connection>) {
-        let (sender, queue) = mpsc::channel(MAX_WAITING);
+        let (sender, queue) = mpsc::channel(MAX_BACKLOG);
         let queue = Mutex::new(queue);
         (Self { protocol, queue }, sender)
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::{ConnectionError, State};
+use super::connection::{ConnectionError, ConnectionState};
 use super::{Inner, PeerSession};
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -18,15 +18,15 @@ const LINGER: Duration = Duration::from_secs(2);
 const LONG_LINGER: Duration = Duration::from_secs(30);
 
 /// Interval of checks for suspect and dead paths.
-const GLANCE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The same while streams are open: an eighth of the time after which a silent path is suspect.
-const CLOSE_GLANCE: Duration = Duration::from_millis(250);
+const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Due work.
 struct Due {
     /// Connections without a path for too long.
-    failed: Vec<Arc<State>>,
+    failed: Vec<Arc<ConnectionState>>,
     next: Instant,
     end: bool,
 }
@@ -37,20 +37,20 @@ impl PeerSession {
         loop {
             let now = Instant::now();
             let has_fallen_silent = self.detect_silence(now);
-            self.choose();
+            self.select_path();
             if has_fallen_silent {
                 self.all.report_silence();
             }
             let due = self.due(now);
             for state in due.failed {
                 let waited = self.all.path_timeout;
-                self.forget(&state, ConnectionError::NoPath { waited });
+                self.close_connection(&state, ConnectionError::NoPath { waited });
             }
             if due.end {
                 break;
             }
             tokio::select! {
-                () = self.news.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep_until(due.next) => {}
             }
         }
@@ -66,8 +66,8 @@ impl PeerSession {
             .iter()
             .filter(|path| path.detect_silence(now, flow))
             .collect();
-        if silent.iter().any(|path| path.is_attached()) {
-            for unused in paths.iter().filter(|path| !path.is_attached()) {
+        if silent.iter().any(|path| path.is_in_use()) {
+            for unused in paths.iter().filter(|path| !path.is_in_use()) {
                 unused.mark_suspect();
                 unused.ping();
             }
@@ -75,7 +75,7 @@ impl PeerSession {
         !silent.is_empty()
     }
 
-    /// The sum of [`State::flow`] over all connections.
+    /// The sum of [`ConnectionState::flow`] over all connections.
     fn flow(&self) -> [u64; 3] {
         let all: Vec<_> = self.inner.lock().connections.values().cloned().collect();
         all.iter()
@@ -85,8 +85,13 @@ impl PeerSession {
 
     fn due(&self, now: Instant) -> Due {
         let mut inner = self.inner.lock();
-        let runs = inner.paths.iter().any(|path| path.is_attached());
-        let mut next = now + if runs { CLOSE_GLANCE } else { GLANCE };
+        let is_active = inner.paths.iter().any(|path| path.is_in_use());
+        let mut next = now
+            + if is_active {
+                ACTIVE_CHECK_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
         let linger = match self.all.local < self.peer {
             true => LINGER,
             false => LONG_LINGER,
@@ -96,13 +101,13 @@ impl PeerSession {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
             // A suspect path may recover, or times out.
             let linger = if path.is_suspect() { LONG_LINGER } else { linger };
-            match path.unused(is_best, now, linger) {
+            match path.close_deadline(is_best, now, linger) {
                 Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
                 Some(when) => next = next.min(when),
                 None => {}
             }
         }
-        inner.drop_dead();
+        inner.remove_closed_paths();
 
         let mut failed = Vec::new();
         if inner.paths.is_empty() {
@@ -116,7 +121,7 @@ impl PeerSession {
         } else {
             inner.pathless_since = None;
         }
-        let end = inner.ends(now, self.all.path_linger, &mut next);
+        let end = inner.expire(now, self.all.path_linger, &mut next);
         let needs_path = !inner.connections.is_empty() && !inner.ended;
         // Sent under the lock, so that the latest value is the last one.
         self.needs_path
@@ -141,13 +146,13 @@ impl PeerSession {
         self.best.send_replace(None);
         self.healthy.send_replace(false);
         self.needs_path.send_replace(false);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 }
 
 impl Inner {
     /// Whether the session ends now.
-    fn ends(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
+    fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
         if self.ended {
             return true;
         }
@@ -173,7 +178,7 @@ impl Inner {
     }
 
     /// Sort key for removal: sessions unused for longest come first, newly created ones last. `None` if it is in use.
-    pub(crate) fn unused(&self) -> Option<(bool, Option<Instant>)> {
+    pub(crate) fn eviction_key(&self) -> Option<(bool, Option<Instant>)> {
         self.is_unused()
             .then_some((self.unused_since.is_none(), self.unused_since))
     }

@@ -81,7 +81,7 @@ impl std::fmt::Display for PathKind {
 }
 
 /// Properties of a new path.
-pub(crate) struct Path {
+pub(crate) struct PathInfo {
     pub(crate) kind: PathKind,
     /// The relay, if there is one.
     pub(crate) relay: Option<NodeId>,
@@ -92,7 +92,7 @@ pub(crate) struct Path {
     /// How it was found, as a sentence.
     pub(crate) why: Arc<str>,
     /// Dropped with the path, for example a circuit at a relay.
-    pub(crate) keep: Option<Box<dyn Any + Send + Sync>>,
+    pub(crate) resources: Option<Box<dyn Any + Send + Sync>>,
 }
 
 /// The path that a connection uses.
@@ -115,7 +115,7 @@ pub struct PathReport {
 
 impl PathReport {
     /// There is no path.
-    pub(crate) fn of_none(why: &str, changes: u64) -> Self {
+    pub(crate) fn without_path(why: &str, changes: u64) -> Self {
         Self {
             kind: None,
             remote: None,

@@ -10,65 +10,65 @@ use tokio::time::Instant;
 
 use kad_core::NodeId;
 
-use super::path::{Path, PathKind, PathReport};
-use super::{Inner, PeerSession, SIMULTANEOUS};
+use super::path::{PathInfo, PathKind, PathReport};
+use super::{Inner, PeerSession, SIMULTANEOUS_DIAL_WINDOW};
 use crate::mutex::Mutex;
 use crate::quic::address::canonical;
 use crate::quic::error::code;
 
 /// An open path.
-pub(crate) struct LivePath {
+pub(crate) struct Path {
     pub(crate) connection: quinn::Connection,
     /// Unique within the session.
     pub(crate) number: u64,
-    path: Path,
+    path: PathInfo,
     /// The reason in reports; it can be refined later.
     why: Mutex<Arc<str>>,
     /// The kind reported by the dialling end.
     kind: AtomicU8,
     opened: Instant,
     /// Connections that use it.
-    attached: AtomicUsize,
+    users: AtomicUsize,
     /// Since when it is unused beside a better one.
     idle_since: Mutex<Option<Instant>>,
     suspect: AtomicBool,
     /// Datagrams received when it became suspect.
-    heard: AtomicU64,
+    received_when_suspected: AtomicU64,
     silence: Mutex<Silence>,
 }
 
 /// State of the silence detection at the last check.
 struct Silence {
     /// Datagrams received.
-    heard: u64,
+    received: u64,
     /// When this number was first seen.
-    heard_at: Instant,
+    received_at: Instant,
     /// Ack-eliciting frames sent by then.
-    asked: u64,
+    ack_eliciting: u64,
     /// Since when more of them were sent without any answer.
-    since: Option<Instant>,
+    unanswered_since: Option<Instant>,
     /// Stream frames in both directions at the last ping.
-    flowed: u64,
+    stream_frames: u64,
     /// Whether it was pinged for missing keep-alives since the last packet.
-    missed: bool,
+    has_idle_pinged: bool,
 }
 
 /// Silence after recent stream data before the peer is pinged. Only a sender notices that a path is dead, and the last
 /// sender may be the other end.
-const ASKED_AFTER: Duration = Duration::from_secs(1);
+const ACTIVE_PING_DELAY: Duration = Duration::from_secs(1);
 
 /// The same without stream data; the dialling end sends a keep-alive every 5 s.
-const MISSED_AFTER: Duration = Duration::from_secs(6);
+const IDLE_PING_DELAY: Duration = Duration::from_secs(6);
 
 /// Time without an expected answer after which a path is suspect, or three probe timeouts if these are longer (RFC
 /// 9002, section 6.2).
-const SILENT: Duration = Duration::from_secs(2);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Longest delay of acknowledgements (RFC 9000, section 18.2: default of `max_ack_delay`).
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
-impl LivePath {
-    pub(crate) fn new(connection: quinn::Connection, path: Path, number: u64) -> Self {
+impl Path {
+    pub(crate) fn new(connection: quinn::Connection, path: PathInfo, number: u64) -> Self {
         Self {
             connection,
             number,
@@ -76,17 +76,17 @@ impl LivePath {
             why: Mutex::new(path.why.clone()),
             path,
             opened: Instant::now(),
-            attached: AtomicUsize::new(0),
+            users: AtomicUsize::new(0),
             idle_since: Mutex::new(None),
             suspect: AtomicBool::new(false),
-            heard: AtomicU64::new(0),
+            received_when_suspected: AtomicU64::new(0),
             silence: Mutex::new(Silence {
-                heard: 0,
-                heard_at: Instant::now(),
-                asked: 0,
-                since: None,
-                flowed: 0,
-                missed: false,
+                received: 0,
+                received_at: Instant::now(),
+                ack_eliciting: 0,
+                unanswered_since: None,
+                stream_frames: 0,
+                has_idle_pinged: false,
             }),
         }
     }
@@ -112,8 +112,8 @@ impl LivePath {
     }
 
     /// Marks the path as in use until the guard is dropped.
-    pub(crate) fn attach(self: &Arc<Self>, session: &Arc<PeerSession>) -> PathUse {
-        self.attached.fetch_add(1, Ordering::AcqRel);
+    pub(crate) fn mark_in_use(self: &Arc<Self>, session: &Arc<PeerSession>) -> PathUse {
+        self.users.fetch_add(1, Ordering::AcqRel);
         PathUse {
             path: self.clone(),
             session: session.clone(),
@@ -121,8 +121,8 @@ impl LivePath {
     }
 
     pub(crate) fn mark_suspect(&self) {
-        let heard = self.connection.stats().udp_rx.datagrams;
-        self.heard.store(heard, Ordering::Relaxed);
+        let received = self.connection.stats().udp_rx.datagrams;
+        self.received_when_suspected.store(received, Ordering::Relaxed);
         self.suspect.store(true, Ordering::Relaxed);
     }
 
@@ -131,40 +131,42 @@ impl LivePath {
     /// suspect now.
     pub(crate) fn detect_silence(&self, now: Instant, flow: [u64; 3]) -> bool {
         let stats = self.connection.stats();
-        let (heard, sent) = (stats.udp_rx.datagrams, stats.frame_tx);
+        let (received, sent) = (stats.udp_rx.datagrams, stats.frame_tx);
         // Traffic of applications uses the attached paths.
-        let [also_heard, also_asked, flowed] = if self.is_attached() { flow } else { [0; 3] };
-        let heard = heard + also_heard;
+        let [also_heard, also_asked, stream_frames] = if self.is_in_use() { flow } else { [0; 3] };
+        let received = received + also_heard;
         // Only ack-eliciting frames count. Retransmissions count again, which can only delay the detection.
-        let asked = sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
-        let asked = asked + also_asked;
+        let ack_eliciting = sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
+        let ack_eliciting = ack_eliciting + also_asked;
         let mut silence = self.silence.lock();
-        if heard != silence.heard {
+        if received != silence.received {
             *silence = Silence {
-                heard,
-                heard_at: now,
-                asked,
-                since: None,
-                flowed: silence.flowed,
-                missed: false,
+                received,
+                received_at: now,
+                ack_eliciting,
+                unanswered_since: None,
+                stream_frames: silence.stream_frames,
+                has_idle_pinged: false,
             };
             return false;
         }
-        let silent_for = now.duration_since(silence.heard_at);
-        let has_flowed = silent_for >= ASKED_AFTER && flowed != silence.flowed;
-        let is_missed = silent_for >= MISSED_AFTER && !silence.missed;
-        if self.is_attached() && (has_flowed || is_missed) {
-            (silence.flowed, silence.missed) = (flowed, silence.missed || is_missed);
+        let silent_for = now.duration_since(silence.received_at);
+        let was_active = silent_for >= ACTIVE_PING_DELAY && stream_frames != silence.stream_frames;
+        let is_idle = silent_for >= IDLE_PING_DELAY && !silence.has_idle_pinged;
+        if self.is_in_use() && (was_active || is_idle) {
+            (silence.stream_frames, silence.has_idle_pinged) =
+                (stream_frames, silence.has_idle_pinged || is_idle);
             self.ping();
         }
-        if asked == silence.asked {
+        if ack_eliciting == silence.ack_eliciting {
             return false;
         }
-        let since = *silence.since.get_or_insert(now);
+        let unanswered_since = *silence.unanswered_since.get_or_insert(now);
         drop(silence);
         // quinn does not report the variance; QUIC begins with half a round trip.
         let probe_timeout = 3 * stats.path.rtt + ACK_DELAY;
-        let is_new = now.duration_since(since) >= SILENT.max(3 * probe_timeout) && !self.is_suspect();
+        let is_new = now.duration_since(unanswered_since) >= SILENCE_TIMEOUT.max(3 * probe_timeout)
+            && !self.is_suspect();
         if is_new {
             self.mark_suspect();
         }
@@ -178,17 +180,18 @@ impl LivePath {
     }
 
     /// Whether a connection uses it.
-    pub(crate) fn is_attached(&self) -> bool {
-        self.attached.load(Ordering::Acquire) > 0
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.users.load(Ordering::Acquire) > 0
     }
 
     /// A path is suspect until the next packet arrives.
     pub(crate) fn is_suspect(&self) -> bool {
         self.suspect.load(Ordering::Relaxed)
-            && self.connection.stats().udp_rx.datagrams == self.heard.load(Ordering::Relaxed)
+            && self.connection.stats().udp_rx.datagrams
+                == self.received_when_suspected.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_dead(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.connection.close_reason().is_some()
     }
 
@@ -203,16 +206,16 @@ impl LivePath {
         } else {
             other.opened.duration_since(self.opened)
         };
-        if self.path.dialled != other.path.dialled && apart <= SIMULTANEOUS {
+        if self.path.dialled != other.path.dialled && apart <= SIMULTANEOUS_DIAL_WINDOW {
             return self.path.dialled == (local < peer);
         }
         newer
     }
 
     /// When it has to be closed, if it is unused.
-    pub(crate) fn unused(&self, is_best: bool, now: Instant, linger: Duration) -> Option<Instant> {
+    pub(crate) fn close_deadline(&self, is_best: bool, now: Instant, linger: Duration) -> Option<Instant> {
         let mut since = self.idle_since.lock();
-        if is_best || self.is_attached() {
+        if is_best || self.is_in_use() {
             *since = None;
             return None;
         }
@@ -233,24 +236,24 @@ impl LivePath {
 
 /// The use of a path by a connection.
 pub(crate) struct PathUse {
-    pub(crate) path: Arc<LivePath>,
+    pub(crate) path: Arc<Path>,
     session: Arc<PeerSession>,
 }
 
 impl Drop for PathUse {
     fn drop(&mut self) {
-        if self.path.attached.fetch_sub(1, Ordering::AcqRel) == 1 {
+        if self.path.users.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.session.wake();
         }
     }
 }
 
 impl Inner {
-    pub(crate) fn drop_dead(&mut self) {
-        self.paths.retain(|path| !path.is_dead());
+    pub(crate) fn remove_closed_paths(&mut self) {
+        self.paths.retain(|path| !path.is_closed());
     }
 
-    fn best(&self, local: NodeId, peer: NodeId) -> Option<&Arc<LivePath>> {
+    fn best(&self, local: NodeId, peer: NodeId) -> Option<&Arc<Path>> {
         let mut paths = self.paths.iter();
         let first = paths.next()?;
         Some(
@@ -262,9 +265,9 @@ impl Inner {
     }
 
     /// Closes the oldest unused path. Returns whether there was one.
-    pub(crate) fn make_room(&mut self, best: Option<&Arc<LivePath>>) -> bool {
+    pub(crate) fn evict_unused_path(&mut self, best: Option<&Arc<Path>>) -> bool {
         let idle =
-            |path: &&Arc<LivePath>| !path.is_attached() && best.is_none_or(|best| best.number != path.number);
+            |path: &&Arc<Path>| !path.is_in_use() && best.is_none_or(|best| best.number != path.number);
         let Some(oldest) = self
             .paths
             .iter()
@@ -275,17 +278,17 @@ impl Inner {
             return false;
         };
         oldest.connection.close(code::UNUSED, b"");
-        self.drop_dead();
+        self.remove_closed_paths();
         true
     }
 }
 
 impl PeerSession {
     /// Refines the reason in reports, for example why there is no better path.
-    pub(crate) fn explain(&self, connection: &quinn::Connection, why: &str) {
+    pub(crate) fn set_reason(&self, connection: &quinn::Connection, why: &str) {
         let why: Arc<str> = why.into();
         let inner = self.inner.lock();
-        let same = |path: &&Arc<LivePath>| path.connection.stable_id() == connection.stable_id();
+        let same = |path: &&Arc<Path>| path.connection.stable_id() == connection.stable_id();
         let Some(path) = inner.paths.iter().find(same) else {
             return;
         };
@@ -303,9 +306,9 @@ impl PeerSession {
     }
 
     /// Chooses the best path, and reports a change.
-    pub(crate) fn choose(&self) {
+    pub(crate) fn select_path(&self) {
         let mut inner = self.inner.lock();
-        inner.drop_dead();
+        inner.remove_closed_paths();
         let best = inner.best(self.all.local, self.peer).cloned();
         // Sent under the lock, so that the latest value is the last one.
         let changed = self.best.send_if_modified(|reported| {
@@ -318,16 +321,18 @@ impl PeerSession {
         let healthy = best.as_ref().is_some_and(|best| !best.is_suspect());
         self.healthy
             .send_if_modified(|reported| std::mem::replace(reported, healthy) != healthy);
-        let kind_told = best
+        let is_kind_reported = best
             .as_ref()
             .is_none_or(|best| self.report.borrow().kind == Some(best.kind()));
-        if !changed && kind_told {
+        if !changed && is_kind_reported {
             return;
         }
         self.report.send_modify(|report| {
             *report = match &best {
                 Some(best) => best.report(report.changes + u64::from(changed)),
-                None => PathReport::of_none("the last path is lost: looking for another", report.changes),
+                None => {
+                    PathReport::without_path("the last path is lost: looking for another", report.changes)
+                }
             };
         });
     }

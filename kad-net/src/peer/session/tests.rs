@@ -20,14 +20,14 @@ use crate::quic::{QuicConfig, QuicTransport, dial};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a machine that is busy with other things.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
 }
 
 async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(Instant::now() < end, "never came true: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
@@ -63,13 +63,13 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        Self::with_patience(PATIENCE)
+        Self::with_path_timeout(TIMEOUT)
     }
 
-    fn with_patience(patience: Duration) -> Self {
-        let (a, b) = (node(1, patience), node(2, patience));
+    fn with_path_timeout(path_timeout: Duration) -> Self {
+        let (a, b) = (node(1, path_timeout), node(2, path_timeout));
         let listener = b.listen(protocol()).unwrap();
-        let guard = a.peers.sessions.with(b.local().id).unwrap();
+        let guard = a.peers.sessions.get_or_open(b.local().id).unwrap();
         Self {
             a,
             b,
@@ -79,19 +79,19 @@ impl Pair {
     }
 
     /// A path between the two nodes, which the dialling end declares to be of this kind.
-    async fn path(&self, kind: PathKind) -> Arc<LivePath> {
+    async fn path(&self, kind: PathKind) -> Arc<Path> {
         add_path(&self.a, self.guard.session(), &self.b.local(), kind).await
     }
 
     /// The same, through an intermediary.
-    async fn path_at(&self, kind: PathKind, address: SocketAddr) -> Arc<LivePath> {
+    async fn path_at(&self, kind: PathKind, address: SocketAddr) -> Arc<Path> {
         let contact = Contact::new(self.b.local().id, address.into());
         add_path(&self.a, self.guard.session(), &contact, kind).await
     }
 
     /// The same, dialled by the other one.
-    async fn path_back(&self, kind: PathKind) -> Arc<LivePath> {
-        let guard = self.b.peers.sessions.with(self.a.local().id).unwrap();
+    async fn path_back(&self, kind: PathKind) -> Arc<Path> {
+        let guard = self.b.peers.sessions.get_or_open(self.a.local().id).unwrap();
         add_path(&self.b, guard.session(), &self.a.local(), kind).await
     }
 
@@ -103,7 +103,7 @@ impl Pair {
 }
 
 async fn connect(session: &Arc<PeerSession>) -> Result<Connection, ConnectError> {
-    let connection = session.begin(protocol())?;
+    let connection = session.new_connection(protocol())?;
     session.open(&connection).await?;
     Ok(connection)
 }
@@ -113,55 +113,55 @@ async fn add_path(
     session: &Arc<PeerSession>,
     contact: &Contact<QuicAddress>,
     kind: PathKind,
-) -> Arc<LivePath> {
+) -> Arc<Path> {
     let config = &from.peers.setup.path;
     let dialled = dial::connect(&from.state, config, &contact.address, Some(contact.id)).await;
     let (connection, _) = dialled.unwrap();
     let remote = contact.address.sockets()[0];
     assert!(session.add_path(
         connection,
-        Path {
+        PathInfo {
             kind,
             relay: None,
             remote,
             dialled: true,
             why: format!("a test wants it {kind}").into(),
-            keep: None,
+            resources: None,
         },
     ));
     session.inner.lock().paths.last().unwrap().clone()
 }
 
 /// The byte at each offset of a stream, different for each direction.
-fn byte_at(place: u64, salt: u8) -> u8 {
-    (place % 251) as u8 ^ (place >> 13) as u8 ^ salt
+fn byte_at(offset: u64, salt: u8) -> u8 {
+    (offset % 251) as u8 ^ (offset >> 13) as u8 ^ salt
 }
 
 async fn write_all(mut half: impl AsyncWriteExt + Unpin, size: u64, salt: u8) {
-    let mut place = 0;
-    while place < size {
-        let end = (place + 40_000).min(size);
-        let bytes: Vec<u8> = (place..end).map(|place| byte_at(place, salt)).collect();
+    let mut offset = 0;
+    while offset < size {
+        let end = (offset + 40_000).min(size);
+        let bytes: Vec<u8> = (offset..end).map(|offset| byte_at(offset, salt)).collect();
         half.write_all(&bytes).await.unwrap();
-        place = end;
+        offset = end;
     }
     half.shutdown().await.unwrap();
 }
 
 /// Reads to the end and counts the bytes; each must match its offset.
 async fn read_all(mut half: impl AsyncReadExt + Unpin, salt: u8, read: &AtomicU64) -> u64 {
-    let mut place = 0;
+    let mut offset = 0;
     let mut buffer = vec![0; 50_000];
     loop {
         let count = half.read(&mut buffer).await.unwrap();
         if count == 0 {
-            return place;
+            return offset;
         }
         for byte in &buffer[..count] {
-            assert_eq!(*byte, byte_at(place, salt), "at {place}");
-            place += 1;
+            assert_eq!(*byte, byte_at(offset, salt), "at {offset}");
+            offset += 1;
         }
-        read.store(place, Ordering::Relaxed);
+        read.store(offset, Ordering::Relaxed);
     }
 }
 
@@ -265,8 +265,8 @@ async fn a_worse_path_changes_nothing_until_it_is_the_last() {
 
 #[tokio::test]
 async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
-    let patience = Duration::from_millis(300);
-    let pair = Pair::with_patience(patience);
+    let path_timeout = Duration::from_millis(300);
+    let pair = Pair::with_path_timeout(path_timeout);
     let path = pair.path(PathKind::Punched).await;
     let (ours, theirs) = pair.connect().await;
     let (mut one, mut other) = opened(&ours, &theirs).await;
@@ -281,14 +281,14 @@ async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
     assert!(*needs_path.borrow(), "and it has a reason to look for another");
     assert_eq!(ours.path().borrow().kind, None);
 
-    let error = ConnectionError::NoPath { waited: patience };
+    let error = ConnectionError::NoPath { waited: path_timeout };
     assert_eq!(soon(ours.closed()).await, error);
     // The end that gives up first tells the other, if it still can.
-    let (told, kind) = match soon(theirs.closed()).await {
+    let (expected, kind) = match soon(theirs.closed()).await {
         ConnectionError::ClosedByPeer => (ConnectionError::ClosedByPeer, std::io::ErrorKind::ConnectionReset),
         _ => (error.clone(), std::io::ErrorKind::TimedOut),
     };
-    assert_eq!(soon(theirs.closed()).await, told);
+    assert_eq!(soon(theirs.closed()).await, expected);
     let refused = soon(one.read(&mut first)).await.unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::TimedOut);
     assert_eq!(
@@ -362,18 +362,23 @@ async fn a_session_without_connections_ends() {
 
 #[tokio::test]
 async fn unused_sessions_make_room_for_new_ones() {
-    let a = node(1, PATIENCE);
+    let a = node(1, TIMEOUT);
     let all = &a.peers.sessions;
     let id = |n: usize| {
         let mut id = [9; 32];
         id[..8].copy_from_slice(&n.to_be_bytes());
         NodeId::from_bytes(id)
     };
-    let mut guards: Vec<_> = (0..all::MAX_PEERS).map(|n| all.with(id(n)).unwrap()).collect();
-    assert!(matches!(all.with(id(1000)), Err(ConnectError::TooMany)));
+    let mut guards: Vec<_> = (0..all::MAX_PEERS)
+        .map(|n| all.get_or_open(id(n)).unwrap())
+        .collect();
+    assert!(matches!(all.get_or_open(id(1000)), Err(ConnectError::TooMany)));
     guards.pop();
-    assert!(all.with(id(1000)).is_ok());
-    assert!(matches!(all.with(a.local().id), Err(ConnectError::Ourselves)));
+    assert!(all.get_or_open(id(1000)).is_ok());
+    assert!(matches!(
+        all.get_or_open(a.local().id),
+        Err(ConnectError::Ourselves)
+    ));
 }
 
 #[tokio::test]
@@ -385,15 +390,15 @@ async fn the_dialling_end_reports_the_kind_of_a_path_but_not_whether_it_is_relay
         (PathKind::Punched, PathKind::Relayed, PathKind::Punched),
         (PathKind::Relayed, PathKind::Lan, PathKind::Relayed),
     ] {
-        let path = Path {
+        let path = PathInfo {
             kind: known,
             relay: None,
             remote: connection.remote_address(),
             dialled: false,
             why: "for a test".into(),
-            keep: None,
+            resources: None,
         };
-        let path = LivePath::new(connection.clone(), path, 1);
+        let path = Path::new(connection.clone(), path, 1);
         path.set_kind(reported);
         assert_eq!(path.kind(), expected, "{known}, reported as {reported}");
     }
@@ -401,10 +406,10 @@ async fn the_dialling_end_reports_the_kind_of_a_path_but_not_whether_it_is_relay
 
 #[tokio::test]
 async fn two_hosts_that_hold_all_sessions_lose_one_to_a_newcomer() {
-    let a = node(1, PATIENCE);
+    let a = node(1, TIMEOUT);
     let call = |id: u8, host: u8| {
         let from = Source::of_host([66, host, 0, 1].into());
-        a.peers.sessions.with_caller(NodeId::from_bytes([id; 32]), from)
+        a.peers.sessions.get_or_accept(NodeId::from_bytes([id; 32]), from)
     };
     let held: Vec<_> = (0..200).map_while(|id| call(id, id % 2).ok()).collect();
     assert_eq!(held.len(), 96);

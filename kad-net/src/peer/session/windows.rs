@@ -12,7 +12,7 @@ use quinn::VarInt;
 const MAX_UNREAD: usize = 64 * 1024 * 1024;
 
 /// Unread bytes of one peer, so that it takes eight peers to slow down others.
-const MAX_UNREAD_OF_ONE: usize = MAX_UNREAD / 8;
+const MAX_UNREAD_PER_PEER: usize = MAX_UNREAD / 8;
 
 /// Unread bytes of one stream, after the first one: 5 MB/s at a round trip of 100 ms.
 pub(crate) const STREAM_WINDOW: u32 = 512 * 1024 + 1;
@@ -20,8 +20,8 @@ pub(crate) const STREAM_WINDOW: u32 = 512 * 1024 + 1;
 /// The unread bytes of one peer, which also count in total.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Windows {
-    of_one: Arc<AtomicUsize>,
-    of_all: Arc<AtomicUsize>,
+    per_peer: Arc<AtomicUsize>,
+    total: Arc<AtomicUsize>,
 }
 
 /// The window of one connection, until it is dropped.
@@ -29,16 +29,16 @@ pub(crate) struct Window {
     /// Open streams.
     streams: u32,
     /// Streams that fit: one more than are open. It never shrinks, as quinn cannot revoke flow-control credit.
-    room: u32,
+    capacity: u32,
     windows: Windows,
 }
 
 impl Windows {
     /// The windows of another peer.
-    pub(crate) fn of_another(&self) -> Self {
+    pub(crate) fn for_new_peer(&self) -> Self {
         Self {
-            of_one: Arc::default(),
-            of_all: self.of_all.clone(),
+            per_peer: Arc::default(),
+            total: self.total.clone(),
         }
     }
 
@@ -47,21 +47,21 @@ impl Windows {
         self.add();
         Window {
             streams: 0,
-            room: 1,
+            capacity: 1,
             windows: self.clone(),
         }
     }
 
     /// Counts one more stream. Returns whether the limits hold.
     fn add(&self) -> bool {
-        let bounds = [(&self.of_one, MAX_UNREAD_OF_ONE), (&self.of_all, MAX_UNREAD)];
+        let bounds = [(&self.per_peer, MAX_UNREAD_PER_PEER), (&self.total, MAX_UNREAD)];
         let size = STREAM_WINDOW as usize;
-        let hold = bounds.map(|(count, most)| count.fetch_add(size, Ordering::Relaxed) + size <= most);
+        let hold = bounds.map(|(count, limit)| count.fetch_add(size, Ordering::Relaxed) + size <= limit);
         hold == [true; 2]
     }
 
     fn remove(&self, streams: u32) {
-        for count in [&self.of_one, &self.of_all] {
+        for count in [&self.per_peer, &self.total] {
             count.fetch_sub((streams * STREAM_WINDOW) as usize, Ordering::Relaxed);
         }
     }
@@ -71,15 +71,15 @@ impl Window {
     /// Either end has opened a stream. Returns the new size if the window has grown.
     pub(crate) fn stream_opened(&mut self) -> Option<VarInt> {
         self.streams += 1;
-        if self.streams < self.room {
+        if self.streams < self.capacity {
             return None;
         }
         if !self.windows.add() {
             self.windows.remove(1);
             return None;
         }
-        self.room += 1;
-        Some(VarInt::from_u32(self.room * STREAM_WINDOW))
+        self.capacity += 1;
+        Some(VarInt::from_u32(self.capacity * STREAM_WINDOW))
     }
 
     pub(crate) const fn stream_closed(&mut self) {
@@ -89,7 +89,7 @@ impl Window {
 
 impl Drop for Window {
     fn drop(&mut self) {
-        self.windows.remove(self.room);
+        self.windows.remove(self.capacity);
     }
 }
 
@@ -105,7 +105,7 @@ mod tests {
     #[test]
     fn a_peer_fills_its_share_and_no_other() {
         let all = Windows::default();
-        let peers: Vec<_> = (0..9).map(|_| all.of_another()).collect();
+        let peers: Vec<_> = (0..9).map(|_| all.for_new_peer()).collect();
         let mut open = Vec::new();
         for peer in &peers[..8] {
             for streams in [14, 0] {
@@ -114,16 +114,16 @@ mod tests {
                 open.push(window);
             }
         }
-        assert!(all.of_all.load(Ordering::Relaxed) <= MAX_UNREAD + 8 * STREAM_WINDOW as usize);
+        assert!(all.total.load(Ordering::Relaxed) <= MAX_UNREAD + 8 * STREAM_WINDOW as usize);
         assert_eq!(grown(&mut peers[8].open()), 0, "all together");
         drop(open);
-        assert_eq!(all.of_all.load(Ordering::Relaxed), 0);
+        assert_eq!(all.total.load(Ordering::Relaxed), 0);
         assert_eq!(grown(&mut peers[8].open()), 14);
     }
 
     #[test]
     fn streams_that_follow_each_other_share_one_window() {
-        let mut window = Windows::default().of_another().open();
+        let mut window = Windows::default().for_new_peer().open();
         assert!(window.stream_opened().is_some());
         for _ in 0..100 {
             window.stream_closed();

@@ -18,47 +18,47 @@ use crate::quic::counters::{Count, SocketCounters};
 
 /// Queued bytes for one endpoint, as many as a socket buffer holds. Full: new packets are dropped, and QUIC sends them
 /// again.
-const MAX_WAITING: usize = 1024 * 1024;
+const MAX_QUEUED_BYTES: usize = 1024 * 1024;
 
 /// Client addresses whose answers are observed. Full: all are removed, and an outage then lasts until the next QUIC
 /// probe.
 const MAX_CLIENTS: usize = 1024;
 
 /// Time without an answer that counts as an outage, and not as packet loss at a busy relay.
-const SILENT: Duration = Duration::from_secs(5);
+const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The first bit of these connection ids.
-const MARK: u16 = 1 << 15;
+const ENDPOINT_BIT: u16 = 1 << 15;
 
 /// The number of the endpoint for inbound connections.
-pub(crate) const ACCEPTING: u16 = MARK;
+pub(crate) const SERVER_ENDPOINT: u16 = ENDPOINT_BIT;
 
 /// The bit of long headers, which only handshakes have.
-pub(crate) const LONG: u8 = 0x80;
+pub(crate) const LONG_HEADER: u8 = 0x80;
 
 /// The endpoint of a packet; `None` if its connection is bound to one path.
 fn endpoint_of(packet: &[u8]) -> Option<u16> {
     // RFC 9000, section 17: the connection id follows the first byte, in long headers after the version and a length.
-    let id = match packet.first()? & (LONG | FIXED_BIT) {
+    let id = match packet.first()? & (LONG_HEADER | FIXED_BIT) {
         FIXED_BIT => packet.get(1..3)?,
         0xc0 => packet.get(6..8)?,
         _ => return None,
     };
     let number = u16::from_be_bytes([id[0], id[1]]);
-    (number & MARK != 0).then_some(number)
+    (number & ENDPOINT_BIT != 0).then_some(number)
 }
 
 /// The inboxes of all endpoints.
 pub(crate) struct Inboxes {
-    line: Arc<SocketCounters>,
+    counters: Arc<SocketCounters>,
     pub(crate) accepting: Arc<Inbox>,
     pub(crate) dialled: Mutex<HashMap<u16, Arc<Inbox>>>,
 }
 
 impl Inboxes {
-    pub(crate) fn new(line: Arc<SocketCounters>) -> Self {
+    pub(crate) fn new(counters: Arc<SocketCounters>) -> Self {
         Self {
-            line,
+            counters,
             accepting: Arc::default(),
             dialled: Mutex::default(),
         }
@@ -80,7 +80,7 @@ impl Inboxes {
             return false;
         }
         let inbox = match number {
-            ACCEPTING => Some(self.accepting.clone()),
+            SERVER_ENDPOINT => Some(self.accepting.clone()),
             _ => self.dialled.lock().get(&number).cloned(),
         };
         let Some(inbox) = inbox else {
@@ -89,7 +89,7 @@ impl Inboxes {
             return false;
         };
         if !inbox.push(from, batch, stride, ecn) {
-            self.line.count(Count::Overflow);
+            self.counters.count(Count::Overflow);
         }
         true
     }
@@ -97,7 +97,9 @@ impl Inboxes {
     /// Creates an inbox with an unused number.
     pub(crate) fn open(&self) -> Option<(u16, Arc<Inbox>)> {
         let mut dialled = self.dialled.lock();
-        let number = (1..MARK).map(|n| MARK | n).find(|n| !dialled.contains_key(n))?;
+        let number = (1..ENDPOINT_BIT)
+            .map(|n| ENDPOINT_BIT | n)
+            .find(|n| !dialled.contains_key(n))?;
         let inbox = Arc::<Inbox>::default();
         dialled.insert(number, inbox.clone());
         Some((number, inbox))
@@ -106,10 +108,10 @@ impl Inboxes {
 
 /// Received packets of one endpoint.
 #[derive(Default)]
-pub(crate) struct Inbox(pub(crate) Mutex<Waiting>);
+pub(crate) struct Inbox(pub(crate) Mutex<Queue>);
 
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct Queue {
     pub(crate) batches: VecDeque<Batch>,
     pub(crate) bytes: usize,
     pub(crate) waker: Option<Waker>,
@@ -134,24 +136,24 @@ struct Client {
 impl Inbox {
     /// Returns whether there was room.
     fn push(&self, from: SocketAddr, batch: &[u8], stride: usize, ecn: Option<EcnCodepoint>) -> bool {
-        let mut waiting = self.0.lock();
-        if waiting.bytes + batch.len() > MAX_WAITING {
+        let mut queue = self.0.lock();
+        if queue.bytes + batch.len() > MAX_QUEUED_BYTES {
             return false;
         }
         // A handshake stays at one address.
-        let from = match batch.first().is_some_and(|first| first & LONG == 0) {
-            true => waiting.heard(from),
+        let from = match batch.first().is_some_and(|first| first & LONG_HEADER == 0) {
+            true => queue.on_received(from),
             false => from,
         };
-        waiting.bytes += batch.len();
-        waiting.batches.push_back(Batch {
+        queue.bytes += batch.len();
+        queue.batches.push_back(Batch {
             from,
             datagrams: Bytes::copy_from_slice(batch),
             stride,
             ecn,
         });
-        let waker = waiting.waker.take();
-        drop(waiting);
+        let waker = queue.waker.take();
+        drop(queue);
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -159,24 +161,24 @@ impl Inbox {
     }
 }
 
-impl Waiting {
+impl Queue {
     /// The source address for quinn, which changes after each outage. So quinn continues at once, as after a migration,
     /// and not only with its next probe, which may take as long again as the outage.
-    fn heard(&mut self, from: SocketAddr) -> SocketAddr {
+    fn on_received(&mut self, from: SocketAddr) -> SocketAddr {
         let Some(client) = self.clients.get_mut(&canonical(from)) else {
             return from;
         };
         if client
             .unanswered
             .take()
-            .is_some_and(|(first, last)| last - first >= SILENT)
+            .is_some_and(|(first, last)| last - first >= OUTAGE_THRESHOLD)
         {
             client.outages += 1;
         }
         numbered(from, client.outages)
     }
 
-    pub(crate) fn sent(&mut self, to: SocketAddr) {
+    pub(crate) fn on_sent(&mut self, to: SocketAddr) {
         if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&to) {
             self.clients.clear();
         }

@@ -71,16 +71,16 @@ impl<'a> Packet<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
     /// The end that opened the circuit.
-    Opener,
+    Initiator,
     /// The other end.
-    Answerer,
+    Responder,
 }
 
 impl Side {
     pub(crate) const fn other(self) -> Self {
         match self {
-            Self::Opener => Self::Answerer,
-            Self::Answerer => Self::Opener,
+            Self::Initiator => Self::Responder,
+            Self::Responder => Self::Initiator,
         }
     }
 }
@@ -95,8 +95,8 @@ impl PunchKey {
         let mut message = [0; 9];
         message[..8].copy_from_slice(&session.0.to_be_bytes());
         message[8] = match from {
-            Side::Opener => 0,
-            Side::Answerer => 1,
+            Side::Initiator => 0,
+            Side::Responder => 1,
         };
         let hash = blake3::keyed_hash(&self.0, &message);
         let mut mac = [0; 8];
@@ -105,7 +105,7 @@ impl PunchKey {
     }
 
     /// Compares the MAC in constant time.
-    pub(crate) fn fits(&self, session: SessionId, from: Side, mac: [u8; 8]) -> bool {
+    pub(crate) fn verify(&self, session: SessionId, from: Side, mac: [u8; 8]) -> bool {
         let differ = self
             .mac(session, from)
             .iter()
@@ -152,12 +152,12 @@ mod tests {
     #[test]
     fn a_datagram_that_is_too_large_is_not_written() {
         let session = SessionId(1);
-        let (fits, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
+        let (largest, larger) = ([0; MAX_DATAGRAM], [0; MAX_DATAGRAM + 1]);
         let mut to = [0; MAX_PACKET];
         assert_eq!(
             Packet::Relay {
                 session,
-                datagram: &fits
+                datagram: &largest
             }
             .write(&mut to),
             Some(MAX_PACKET)
@@ -189,15 +189,15 @@ mod tests {
     #[test]
     fn a_mac_is_of_one_session_one_side_and_one_key() {
         let key = PunchKey([1; 32]);
-        let mac = key.mac(SessionId(5), Side::Opener);
-        assert!(key.fits(SessionId(5), Side::Opener, mac));
-        assert!(!key.fits(SessionId(5), Side::Answerer, mac));
-        assert!(!key.fits(SessionId(6), Side::Opener, mac));
-        assert!(!PunchKey([2; 32]).fits(SessionId(5), Side::Opener, mac));
+        let mac = key.mac(SessionId(5), Side::Initiator);
+        assert!(key.verify(SessionId(5), Side::Initiator, mac));
+        assert!(!key.verify(SessionId(5), Side::Responder, mac));
+        assert!(!key.verify(SessionId(6), Side::Initiator, mac));
+        assert!(!PunchKey([2; 32]).verify(SessionId(5), Side::Initiator, mac));
         for bit in 0..64 {
             let mut other = mac;
             other[bit / 8] ^= 1 << (bit % 8);
-            assert!(!key.fits(SessionId(5), Side::Opener, other));
+            assert!(!key.verify(SessionId(5), Side::Initiator, other));
         }
         assert_eq!(format!("{key:?}"), "PunchKey");
     }

@@ -12,88 +12,93 @@ use crate::nat::relay::SessionId;
 use crate::quic::counters::Count;
 
 /// Circuits with expected hole-punching packets; at most one for each route.
-const MAX_AWAITED: usize = super::routes::MAX_ROUTES;
+const MAX_PUNCH_RECEIVERS: usize = super::routes::MAX_ROUTES;
 
 /// Queued hole-punching packets of one circuit. A peer sends five within the first 0.1 s. Full: dropped and counted, as
 /// earlier ones say the same.
-const MAX_HEARD: usize = 16;
+const MAX_QUEUED_PUNCHES: usize = 16;
 
 /// All circuits with expected packets.
 #[derive(Default)]
-pub(crate) struct PendingPunches {
-    sessions: Mutex<HashMap<SessionId, Wait>>,
+pub(crate) struct PunchTable {
+    entries: Mutex<HashMap<SessionId, Entry>>,
 }
 
-struct Wait {
+struct Entry {
     key: PunchKey,
     /// The end that sends them.
     peer: Side,
-    heard: mpsc::Sender<Heard>,
+    events: mpsc::Sender<PunchEvent>,
     /// The source of the latest one.
-    last: Option<SocketAddr>,
+    last_source: Option<SocketAddr>,
 }
 
 /// A received packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum PunchEvent {
     /// A hole-punching packet from this address.
-    Punch(SocketAddr),
+    Packet(SocketAddr),
     /// The first packet of a handshake from the same address.
-    Arriving,
+    Handshake,
 }
 
 /// The hole-punching packets of one peer, until this is dropped.
-pub(crate) struct Punches {
+pub(crate) struct PunchReceiver {
     session: SessionId,
-    heard: mpsc::Receiver<Heard>,
-    awaited: Arc<PendingPunches>,
+    events: mpsc::Receiver<PunchEvent>,
+    table: Arc<PunchTable>,
 }
 
-impl Punches {
+impl PunchReceiver {
     /// The next packet; never `None`.
     ///
     /// # Cancel safety
     /// No packet is lost when the future is dropped.
-    pub(crate) async fn next(&mut self) -> Option<Heard> {
-        self.heard.recv().await
+    pub(crate) async fn next(&mut self) -> Option<PunchEvent> {
+        self.events.recv().await
     }
 }
 
-impl Drop for Punches {
+impl Drop for PunchReceiver {
     fn drop(&mut self) {
-        self.awaited.sessions.lock().remove(&self.session);
+        self.table.entries.lock().remove(&self.session);
     }
 }
 
-impl PendingPunches {
-    pub(crate) fn begin(this: &Arc<Self>, session: SessionId, key: PunchKey, own: Side) -> Option<Punches> {
-        let (sender, heard) = mpsc::channel(MAX_HEARD);
-        let mut sessions = this.sessions.lock();
-        if sessions.len() >= MAX_AWAITED || sessions.contains_key(&session) {
+impl PunchTable {
+    pub(crate) fn begin(
+        this: &Arc<Self>,
+        session: SessionId,
+        key: PunchKey,
+        own: Side,
+    ) -> Option<PunchReceiver> {
+        let (sender, events) = mpsc::channel(MAX_QUEUED_PUNCHES);
+        let mut entries = this.entries.lock();
+        if entries.len() >= MAX_PUNCH_RECEIVERS || entries.contains_key(&session) {
             return None;
         }
-        let wait = Wait {
+        let entry = Entry {
             key,
             peer: own.other(),
-            heard: sender,
-            last: None,
+            events: sender,
+            last_source: None,
         };
-        sessions.insert(session, wait);
-        drop(sessions);
-        Some(Punches {
+        entries.insert(session, entry);
+        drop(entries);
+        Some(PunchReceiver {
             session,
-            heard,
-            awaited: this.clone(),
+            events,
+            table: this.clone(),
         })
     }
 
     /// Handles one packet and returns how it counts.
     pub(crate) fn take(&self, session: SessionId, mac: [u8; 8], from: SocketAddr) -> Count {
-        let mut sessions = self.sessions.lock();
-        match sessions.get_mut(&session) {
-            Some(wait) if wait.key.fits(session, wait.peer, mac) => {
-                wait.last = Some(from);
-                match wait.heard.try_send(Heard::Punch(from)) {
+        let mut entries = self.entries.lock();
+        match entries.get_mut(&session) {
+            Some(entry) if entry.key.verify(session, entry.peer, mac) => {
+                entry.last_source = Some(from);
+                match entry.events.try_send(PunchEvent::Packet(from)) {
                     Ok(()) => Count::Punch,
                     Err(_) => Count::Overflow,
                 }
@@ -103,15 +108,15 @@ impl PendingPunches {
     }
 
     /// A handshake from this address begins, so this node need not dial.
-    pub(crate) fn arriving(&self, from: SocketAddr) {
-        for wait in self
-            .sessions
+    pub(crate) fn on_handshake(&self, from: SocketAddr) {
+        for entry in self
+            .entries
             .lock()
             .values()
-            .filter(|wait| wait.last == Some(from))
+            .filter(|entry| entry.last_source == Some(from))
         {
             // If the queue is full, both ends dial, and one connection stays.
-            let _ = wait.heard.try_send(Heard::Arriving);
+            let _ = entry.events.try_send(PunchEvent::Handshake);
         }
     }
 }

@@ -30,31 +30,31 @@ const OWN_HOST: u128 = 1;
 const VIRTUAL_PORT: u16 = 1;
 
 /// The address of the peer for each endpoint that dials a connection which changes its path.
-pub(crate) const PEER: SocketAddr = SocketAddr::new(
+pub(crate) const PEER_ADDRESS: SocketAddr = SocketAddr::new(
     IpAddr::V6(Ipv6Addr::from_bits(VIRTUAL_PREFIX | OWN_HOST)),
     VIRTUAL_PORT,
 );
 
 /// The routes through relays.
 #[derive(Default)]
-pub(crate) struct Relayed {
+pub(crate) struct RouteTable {
     random: RandomState,
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    drawn: u64,
+    counter: u64,
     /// Virtual addresses by relay and session, for received packets.
     virtual_addresses: HashMap<(SocketAddr, SessionId), SocketAddr>,
     /// Relays and sessions by virtual address, for sent packets.
-    behind: HashMap<SocketAddr, (SocketAddr, SessionId)>,
+    circuits: HashMap<SocketAddr, (SocketAddr, SessionId)>,
 }
 
 /// A route to one peer through a relay, until it is dropped.
 pub(crate) struct Route {
     virtual_address: SocketAddr,
-    relayed: Arc<Relayed>,
+    routes: Arc<RouteTable>,
 }
 
 impl Route {
@@ -74,42 +74,42 @@ impl fmt::Debug for Route {
 
 impl Drop for Route {
     fn drop(&mut self) {
-        let mut inner = self.relayed.inner.lock();
-        if let Some(place) = inner.behind.remove(&self.virtual_address) {
-            inner.virtual_addresses.remove(&place);
+        let mut inner = self.routes.inner.lock();
+        if let Some(key) = inner.circuits.remove(&self.virtual_address) {
+            inner.virtual_addresses.remove(&key);
         }
     }
 }
 
-impl Relayed {
+impl RouteTable {
     pub(crate) fn route(this: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
-        let place = (canonical(relay), session);
+        let key = (canonical(relay), session);
         let mut inner = this.inner.lock();
-        if inner.behind.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&place) {
+        if inner.circuits.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&key) {
             return None;
         }
         let virtual_address = loop {
             // A keyed hash of a counter, which cannot be predicted without the key.
-            inner.drawn += 1;
-            let host = u128::from(this.random.hash_one(inner.drawn));
+            inner.counter += 1;
+            let host = u128::from(this.random.hash_one(inner.counter));
             let virtual_address =
                 SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX | host), VIRTUAL_PORT));
-            if host > OWN_HOST && !inner.behind.contains_key(&virtual_address) {
+            if host > OWN_HOST && !inner.circuits.contains_key(&virtual_address) {
                 break virtual_address;
             }
         };
-        inner.virtual_addresses.insert(place, virtual_address);
-        inner.behind.insert(virtual_address, place);
+        inner.virtual_addresses.insert(key, virtual_address);
+        inner.circuits.insert(virtual_address, key);
         drop(inner);
         Some(Route {
             virtual_address,
-            relayed: this.clone(),
+            routes: this.clone(),
         })
     }
 
     /// The relay and the session of a virtual address.
-    pub(crate) fn behind(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
-        self.inner.lock().behind.get(&virtual_address).copied()
+    pub(crate) fn resolve(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
+        self.inner.lock().circuits.get(&virtual_address).copied()
     }
 
     /// The virtual address of the other end, if a RELAY packet belongs to a route of this node.

@@ -9,29 +9,29 @@ use std::sync::atomic::Ordering::Relaxed;
 #[derive(Default)]
 pub(crate) struct TestNat {
     /// Whether only hosts that were sent to are let in, as by a NAT.
-    pub(crate) walled: AtomicBool,
+    pub(crate) is_filtering: AtomicBool,
     /// Hosts that are never let in, as if no packet could pass between the two.
-    pub(crate) barred: Mutex<Vec<IpAddr>>,
+    pub(crate) blocked: Mutex<Vec<IpAddr>>,
     /// Captured outgoing packets, for replay tests.
-    pub(crate) tapped: Mutex<Vec<(SocketAddr, Vec<u8>)>>,
+    pub(crate) captured: Mutex<Vec<(SocketAddr, Vec<u8>)>>,
 }
 
 impl TestNat {
     /// Whether what comes from there is taken in.
-    pub(crate) fn lets_in(&self, from: SocketAddr, was_contacted: bool) -> bool {
-        let barred = self.barred.lock();
-        !barred.contains(&from.ip()) && (was_contacted || !self.walled.load(Relaxed))
+    pub(crate) fn accepts(&self, from: SocketAddr, was_contacted: bool) -> bool {
+        let blocked = self.blocked.lock();
+        !blocked.contains(&from.ip()) && (was_contacted || !self.is_filtering.load(Relaxed))
     }
 
     /// Whether a packet of ours has left for there.
     pub(crate) fn has_sent_to(&self, at: SocketAddr) -> bool {
-        let tapped = self.tapped.lock();
-        tapped.iter().any(|(to, _)| *to == at)
+        let captured = self.captured.lock();
+        captured.iter().any(|(to, _)| *to == at)
     }
 
     /// A packet of ours leaves.
-    pub(crate) fn note(&self, to: SocketAddr, packet: &[u8]) {
-        let mut tapped = self.tapped.lock();
-        tapped.push((to, packet.to_vec()));
+    pub(crate) fn capture(&self, to: SocketAddr, packet: &[u8]) {
+        let mut captured = self.captured.lock();
+        captured.push((to, packet.to_vec()));
     }
 }

@@ -12,14 +12,14 @@ use super::*;
 use crate::nat::relay::{Action, Event, RelayConfig};
 use crate::peer::Hooks;
 use crate::peer::session::connection::Protocol;
-use crate::peer::session::path::Path;
+use crate::peer::session::path::PathInfo;
 use crate::peer::session::path::PathKind;
 use crate::quic::socket::{DemuxSocket, Socket};
 use crate::quic::{QuicConfig, QuicTransport, SocketStats, tls};
 use crate::transport::{Transport, WireAddress};
 
 /// Long enough for a machine that is busy with other things.
-const PATIENCE: Wait = Wait::from_secs(30);
+const TIMEOUT: Wait = Wait::from_secs(30);
 
 fn node(n: u8, host: [u8; 4]) -> QuicTransport {
     let network = NetworkId::new("test", &Parameters::default());
@@ -53,16 +53,16 @@ fn stats(node: &QuicTransport) -> SocketStats {
 
 fn plain_socket(host: [u8; 4]) -> UdpSocket {
     let socket = UdpSocket::bind(SocketAddr::from((host, 0))).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
 }
 
 async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(tokio::time::Instant::now() < end, "never came true: {what}");
         tokio::time::sleep(Wait::from_millis(2)).await;
@@ -70,13 +70,13 @@ async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 /// A relay with a session between two others.
-struct Meeting {
+struct RelayedPair {
     relay: QuicTransport,
     ends: [QuicTransport; 2],
     session: SessionId,
 }
 
-impl Meeting {
+impl RelayedPair {
     fn new() -> Self {
         let relay = node(1, [127, 0, 0, 1]);
         let ends = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
@@ -112,9 +112,9 @@ impl Meeting {
 
 #[tokio::test]
 async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_way() {
-    let meeting = Meeting::new();
-    let [to, _from] = meeting.routes();
-    let [one, other] = &meeting.ends;
+    let pair = RelayedPair::new();
+    let [to, _from] = pair.routes();
+    let [one, other] = &pair.ends;
     let protocol = Protocol::new("test/echo").unwrap();
     let listener = other.listen(protocol.clone()).unwrap();
     let endpoint = one.peers.relayed_endpoint().unwrap();
@@ -123,21 +123,21 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
     let connection = soon(connecting.unwrap()).await.unwrap();
     assert_eq!(tls::peer_id(&connection), Some(other.id));
     assert!(is_virtual(connection.remote_address().ip()));
-    let path = Path {
+    let path = PathInfo {
         kind: PathKind::Relayed,
-        relay: Some(meeting.relay.id),
-        remote: address(&meeting.relay),
+        relay: Some(pair.relay.id),
+        remote: address(&pair.relay),
         dialled: true,
         why: "for a test".into(),
-        keep: None,
+        resources: None,
     };
-    let guard = one.peers.sessions.with(other.id).unwrap();
+    let guard = one.peers.sessions.get_or_open(other.id).unwrap();
     assert!(guard.session().add_path(connection, path));
 
     let data = bytes::Bytes::from((0..1 << 20).map(|n: u32| (n % 251) as u8).collect::<Vec<_>>());
     let sent = data.clone();
     let asking = async {
-        let connection = guard.session().begin(protocol).unwrap();
+        let connection = guard.session().new_connection(protocol).unwrap();
         guard.session().open(&connection).await.unwrap();
         let (mut read, mut write) = tokio::io::split(connection.open().await.unwrap());
         let writing = async {
@@ -158,31 +158,31 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
         connection
     };
     let _connection = soon(async { tokio::join!(asking, answering) }).await;
-    let (forwarded, heard) = (stats(&meeting.relay).forwarded, stats(one).relayed);
+    let (forwarded, received) = (stats(&pair.relay).forwarded, stats(one).relayed);
     assert!(forwarded > 1500, "{forwarded}");
     // What the relay forwarded it had been sent, and each once.
     assert!(
-        heard + stats(other).relayed <= forwarded,
-        "{heard} of {forwarded}"
+        received + stats(other).relayed <= forwarded,
+        "{received} of {forwarded}"
     );
-    let relayed = meeting.relay.peers.sideband.relay().unwrap().lock().stats();
-    assert_eq!(relayed.forwarded, stats(&meeting.relay).forwarded);
+    let relayed = pair.relay.peers.sideband.relay().unwrap().lock().stats();
+    assert_eq!(relayed.forwarded, stats(&pair.relay).forwarded);
 }
 
 #[tokio::test]
 async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
-    let meeting = Meeting::new();
-    let relay = address(&meeting.relay);
+    let pair = RelayedPair::new();
+    let relay = address(&pair.relay);
     let mut relayed = [0; 40];
     relayed[0] = 2;
-    relayed[1..9].copy_from_slice(&meeting.session.0.to_be_bytes());
+    relayed[1..9].copy_from_slice(&pair.session.0.to_be_bytes());
     // A third party knows the session, and sends from another host, and from the host of an end.
     for host in [[127, 0, 0, 9], [127, 0, 0, 2]] {
         plain_socket(host).send_to(&relayed, relay).unwrap();
     }
     // An end names a session that is not there.
-    let one = &meeting.ends[0];
-    let session = SessionId(meeting.session.0 ^ 1);
+    let one = &pair.ends[0];
+    let session = SessionId(pair.session.0 ^ 1);
     one.peers.sideband.send(
         relay,
         Packet::Relay {
@@ -190,15 +190,15 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
             datagram: &[0xc0; 30],
         },
     );
-    eventually("three strays", || stats(&meeting.relay).strays == 3).await;
-    assert_eq!(stats(&meeting.relay).forwarded, 0);
+    eventually("three strays", || stats(&pair.relay).strays == 3).await;
+    assert_eq!(stats(&pair.relay).forwarded, 0);
     // And a node that does not relay.
     plain_socket([127, 0, 0, 9])
         .send_to(&relayed, address(one))
         .unwrap();
     eventually("a stray", || stats(one).strays == 1).await;
     // The same from an end comes through, to an end that has no route: a stray there as well.
-    let session = meeting.session;
+    let session = pair.session;
     one.peers.sideband.send(
         relay,
         Packet::Relay {
@@ -206,18 +206,18 @@ async fn a_relay_forwards_only_between_the_two_ends_of_a_circuit() {
             datagram: &[0xc0; 30],
         },
     );
-    eventually("a forwarded one", || stats(&meeting.relay).forwarded == 1).await;
-    eventually("a stray", || stats(&meeting.ends[1]).strays == 1).await;
+    eventually("a forwarded one", || stats(&pair.relay).forwarded == 1).await;
+    eventually("a stray", || stats(&pair.ends[1]).strays == 1).await;
 }
 
 #[tokio::test]
 async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
-    let meeting = Meeting::new();
-    let one = &meeting.ends[0];
-    let [route, other] = meeting.routes();
+    let pair = RelayedPair::new();
+    let one = &pair.ends[0];
+    let [route, other] = pair.routes();
     let mut packet = [0; 40];
     packet[0] = 2;
-    packet[1..9].copy_from_slice(&meeting.session.0.to_be_bytes());
+    packet[1..9].copy_from_slice(&pair.session.0.to_be_bytes());
     plain_socket([127, 0, 0, 1])
         .send_to(&packet, address(one))
         .unwrap();
@@ -225,16 +225,16 @@ async fn a_node_accepts_relayed_packets_only_from_the_relay_of_an_open_route() {
     assert_eq!(stats(one).relayed, 0);
     let send = |session| {
         let datagram = &[0xc0; 30];
-        let to = address(&meeting.relay);
-        meeting.ends[1]
+        let to = address(&pair.relay);
+        pair.ends[1]
             .peers
             .sideband
             .send(to, Packet::Relay { session, datagram });
     };
-    send(meeting.session);
+    send(pair.session);
     eventually("it arrives", || stats(one).relayed == 1).await;
     drop((route, other));
-    send(meeting.session);
+    send(pair.session);
     eventually("another stray", || stats(one).strays == 2).await;
 }
 
@@ -245,40 +245,43 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     let mut punches = one
         .peers
         .sideband
-        .await_punches(session, key.clone(), Side::Opener)
+        .await_punches(session, key.clone(), Side::Initiator)
         .unwrap();
     assert!(
         one.peers
             .sideband
-            .await_punches(session, key.clone(), Side::Opener)
+            .await_punches(session, key.clone(), Side::Initiator)
             .is_none()
     );
     let good = Packet::Punch {
         session,
-        mac: key.mac(session, Side::Answerer),
+        mac: key.mac(session, Side::Responder),
     };
-    let thrown_back = Packet::Punch {
+    let reflected = Packet::Punch {
         session,
-        mac: key.mac(session, Side::Opener),
+        mac: key.mac(session, Side::Initiator),
     };
     let forged = Packet::Punch { session, mac: [1; 8] };
     let elsewhere = Packet::Punch {
         session: SessionId(1),
-        mac: key.mac(SessionId(1), Side::Answerer),
+        mac: key.mac(SessionId(1), Side::Responder),
     };
-    for packet in [thrown_back, forged, elsewhere] {
+    for packet in [reflected, forged, elsewhere] {
         other.peers.sideband.send(address(&one), packet);
     }
     eventually("three strays", || stats(&one).strays == 3).await;
     other.peers.sideband.send(address(&one), good);
-    assert_eq!(soon(punches.next()).await, Some(Heard::Punch(address(&other))));
+    assert_eq!(
+        soon(punches.next()).await,
+        Some(PunchEvent::Packet(address(&other)))
+    );
     assert_eq!(stats(&one).punches, 1);
     // A handshake from there is reported as well, one from elsewhere is not.
     soon(node(4, [127, 0, 0, 4]).identify(&one.local().address))
         .await
         .unwrap();
     soon(other.identify(&one.local().address)).await.unwrap();
-    assert_eq!(soon(punches.next()).await, Some(Heard::Arriving));
+    assert_eq!(soon(punches.next()).await, Some(PunchEvent::Handshake));
     // Packets beyond those awaited only increment a counter.
     for _ in 0..40 {
         other.peers.sideband.send(address(&one), good);
@@ -304,7 +307,7 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
     let mut probed = |from: SocketAddr, nonce: u8| {
         let mut bytes = [nonce; 17];
         bytes[0] = 3;
-        sideband.take(from, &bytes);
+        sideband.handle_packet(from, &bytes);
         probes.try_recv().unwrap()
     };
     // Another port of a host that was sent to is no stranger: some NATs let it in.
@@ -315,7 +318,7 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
     ];
     for (n, (from, is_unsolicited)) in froms.into_iter().enumerate() {
         let nonce = [n as u8; 16];
-        let expected = Probed {
+        let expected = ReceivedProbe {
             from,
             nonce,
             is_unsolicited,
@@ -324,9 +327,9 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
     }
     // They are not read for a while.
     for _ in 0..300 {
-        sideband.take(([127, 0, 0, 8], 5).into(), &[3; 17]);
+        sideband.handle_packet(([127, 0, 0, 8], 5).into(), &[3; 17]);
     }
-    let stats = sideband.line.stats();
+    let stats = sideband.counters.stats();
     assert_eq!((stats.probes, stats.overflowed), (3 + 256, 44));
 }
 
@@ -409,7 +412,7 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
 async fn routes_are_limited_and_unpredictable() {
     let [one, other] = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
-    let [sideband, mux_of_other] = [&one.peers.sideband, &other.peers.sideband];
+    let [sideband, other_sideband] = [&one.peers.sideband, &other.peers.sideband];
     let mut routes: Vec<_> = (0..MAX_ROUTES as u64)
         .map(|n| sideband.route(relay, SessionId(n)).unwrap())
         .collect();
@@ -423,7 +426,7 @@ async fn routes_are_limited_and_unpredictable() {
         sideband.route(relay, SessionId(1000)).is_some(),
         "there is room again"
     );
-    let same = mux_of_other.route(relay, SessionId(0)).unwrap();
+    let same = other_sideband.route(relay, SessionId(0)).unwrap();
     assert_ne!(same.virtual_address(), routes[0].virtual_address());
     assert!(
         routes
@@ -442,7 +445,7 @@ async fn queued_relayed_datagrams_are_limited() {
     let packet = [&[2][..], &1u64.to_be_bytes(), &datagram].concat();
     // No other task runs in between, so nothing takes them out of the queue.
     for _ in 0..2000 {
-        node.peers.sideband.take(relay, &packet);
+        node.peers.sideband.handle_packet(relay, &packet);
     }
     assert_eq!(
         (stats(&node).relayed, stats(&node).overflowed),

@@ -57,7 +57,7 @@ async fn hole_punching_attempts_begin_within_the_rate_limits() {
     let one = in_the_internet(163);
     let begin = |targets: &[&str]| {
         let targets = targets.iter().map(|target| target.parse().unwrap()).collect();
-        let granted = hole_punch::granted(&one.peers, targets)?;
+        let granted = hole_punch::within_rate_limits(&one.peers, targets)?;
         Some(granted.iter().map(ToString::to_string).collect::<Vec<_>>())
     };
     assert_eq!(begin(&[]), Some(Vec::new()), "who names nobody asks for nothing");
@@ -76,6 +76,6 @@ async fn hole_punching_attempts_begin_within_the_rate_limits() {
     let private = node(164, config(RoleChoice::Client));
     for _ in 0..100 {
         let target = vec!["10.0.0.1:4001".parse().unwrap()];
-        assert!(hole_punch::granted(&private.peers, target).is_some());
+        assert!(hole_punch::within_rate_limits(&private.peers, target).is_some());
     }
 }

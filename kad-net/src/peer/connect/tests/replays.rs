@@ -10,15 +10,15 @@ use crate::peer::sideband::{Packet, PunchKey, Side};
 use crate::quic::SocketStats;
 
 /// How often each packet is sent again.
-const AGAIN: u64 = 50;
+const REPLAYS: u64 = 50;
 
 const PUNCH: u8 = 1;
 const RELAY: u8 = 2;
 const PROBE: u8 = 3;
 
 /// The packets that a node has sent to an address, as captured by an on-path attacker.
-fn seen(node: &QuicTransport, to: SocketAddr, kind: u8) -> Vec<Vec<u8>> {
-    let all = node.peers.sideband.between.tapped.lock();
+fn captured_packets(node: &QuicTransport, to: SocketAddr, kind: u8) -> Vec<Vec<u8>> {
+    let all = node.peers.sideband.test_nat.captured.lock();
     let fits = |(at, packet): &&(SocketAddr, Vec<u8>)| *at == to && packet[0] == kind;
     all.iter()
         .filter(fits)
@@ -27,36 +27,41 @@ fn seen(node: &QuicTransport, to: SocketAddr, kind: u8) -> Vec<Vec<u8>> {
 }
 
 /// Ends a connection, and with it the session at the relay.
-async fn end(world: &World, connection: Connection) {
+async fn end(topology: &Topology, connection: Connection) {
     drop(connection);
-    let guard = world.one.peers.sessions.with(world.other.local().id).unwrap();
+    let guard = topology
+        .one
+        .peers
+        .sessions
+        .get_or_open(topology.other.local().id)
+        .unwrap();
     if let Some(best) = guard.session().best().borrow().clone() {
         best.connection.close(0u32.into(), b"");
     }
     drop(guard);
     eventually("the session is over", || {
-        world.relay.quic_stats().relay.sessions == 0
+        topology.relay.quic_stats().relay.sessions == 0
     })
     .await;
 }
 
 /// An on-path attacker that sends from its own address.
-struct Thief(UdpSocket);
+struct Attacker(UdpSocket);
 
-impl Thief {
+impl Attacker {
     fn new(n: u8) -> Self {
         let socket = UdpSocket::bind(host(n)).unwrap();
         socket.set_nonblocking(true).unwrap();
         Self(socket)
     }
 
-    fn sends(&self, packet: &[u8], to: &QuicTransport) {
-        for _ in 0..AGAIN {
+    fn replay(&self, packet: &[u8], to: &QuicTransport) {
+        for _ in 0..REPLAYS {
             self.0.send_to(packet, socket_of(to)).unwrap();
         }
     }
 
-    fn has_heard_nothing(&self) {
+    fn assert_received_nothing(&self) {
         let heard = self.0.recv_from(&mut [0; 2000]);
         assert_eq!(heard.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }
@@ -73,7 +78,7 @@ fn from(node: &QuicTransport, packet: &[u8], to: &QuicTransport) {
             nonce: packet[1..].try_into().unwrap(),
         },
     };
-    for _ in 0..AGAIN {
+    for _ in 0..REPLAYS {
         node.peers.sideband.send(socket_of(to), again);
     }
 }
@@ -84,108 +89,108 @@ fn session_of(packet: &[u8]) -> SessionId {
 
 #[tokio::test]
 async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
-    let world = World::new(240, wide()).await;
-    world.bar();
-    let thief = Thief::new(243);
-    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
-    world
+    let topology = Topology::new(240, generous_relay()).await;
+    topology.block_direct_path();
+    let attacker = Attacker::new(243);
+    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
+    topology
         .one
         .peers
         .sideband
-        .between
-        .walled
+        .test_nat
+        .is_filtering
         .store(false, std::sync::atomic::Ordering::Relaxed);
     path(&connection, "is explained", |report| {
         report.why.contains("no packet came through")
     })
     .await;
-    let stats = || world.one.quic_stats().socket;
-    let punch = seen(&world.other, socket_of(&world.one), PUNCH)[0].clone();
+    let stats = || topology.one.quic_stats().socket;
+    let punch = captured_packets(&topology.other, socket_of(&topology.one), PUNCH)[0].clone();
     let before = stats();
-    thief.sends(&punch, &world.one);
+    attacker.replay(&punch, &topology.one);
     eventually("they are all looked at", || {
         let now = stats();
-        now.punches + now.overflowed >= before.punches + before.overflowed + AGAIN
+        now.punches + now.overflowed >= before.punches + before.overflowed + REPLAYS
     })
     .await;
     // The attempt has heard them, as it is its turn when a stream is.
     echo(&connection, 10_000).await;
-    let at_thief = thief.0.local_addr().unwrap();
-    let told = |node: &QuicTransport| node.peers.sideband.between.has_sent_to(at_thief);
-    assert!(!told(&world.one) && !told(&world.other) && !told(&world.relay));
-    thief.has_heard_nothing();
+    let at_attacker = attacker.0.local_addr().unwrap();
+    let has_sent = |node: &QuicTransport| node.peers.sideband.test_nat.has_sent_to(at_attacker);
+    assert!(!has_sent(&topology.one) && !has_sent(&topology.other) && !has_sent(&topology.relay));
+    attacker.assert_received_nothing();
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
 
-    end(&world, connection).await;
+    end(&topology, connection).await;
     eventually("nobody waits for its punches", || {
         let session = session_of(&punch);
         let key = PunchKey([0; 32]);
-        world
+        topology
             .one
             .peers
             .sideband
-            .await_punches(session, key, Side::Opener)
+            .await_punches(session, key, Side::Initiator)
             .is_some()
     })
     .await;
     let before = stats();
-    thief.sends(&punch, &world.one);
-    eventually("they are strays", || stats().strays >= before.strays + AGAIN).await;
+    attacker.replay(&punch, &topology.one);
+    eventually("they are strays", || stats().strays >= before.strays + REPLAYS).await;
     assert_eq!(stats().punches, before.punches);
-    assert!(!told(&world.one));
-    thief.has_heard_nothing();
+    assert!(!has_sent(&topology.one));
+    attacker.assert_received_nothing();
 }
 
 #[tokio::test]
 async fn replayed_relay_packets_are_forwarded_only_from_an_end_of_an_open_circuit() {
-    let world = World::new(244, wide()).await;
-    world.bar();
-    let thief = Thief::new(247);
-    let connection = world.connect_by(&world.peer_record_behind_nat()).await;
+    let topology = Topology::new(244, generous_relay()).await;
+    topology.block_direct_path();
+    let attacker = Attacker::new(247);
+    let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
     echo(&connection, 100_000).await;
-    let relay = || world.relay.quic_stats();
-    let packets = seen(&world.other, socket_of(&world.relay), RELAY);
+    let relay = || topology.relay.quic_stats();
+    let packets = captured_packets(&topology.other, socket_of(&topology.relay), RELAY);
     let packet = packets.iter().find(|packet| packet.len() > 60).unwrap().clone();
     let before = relay();
-    thief.sends(&packet, &world.relay);
+    attacker.replay(&packet, &topology.relay);
     eventually("they are strays", || {
-        relay().socket.strays >= before.socket.strays + AGAIN
+        relay().socket.strays >= before.socket.strays + REPLAYS
     })
     .await;
-    thief.has_heard_nothing();
+    attacker.assert_received_nothing();
 
     // From the address of a session end each is forwarded once, out of the bytes of the session; QUIC drops what it has
     // had already.
     let before = relay();
-    from(&world.other, &packet, &world.relay);
+    from(&topology.other, &packet, &topology.relay);
     eventually("they are forwarded", || {
-        relay().relay.forwarded >= before.relay.forwarded + AGAIN
+        relay().relay.forwarded >= before.relay.forwarded + REPLAYS
     })
     .await;
     let spent = relay().relay.bytes - before.relay.bytes;
-    assert!(spent >= AGAIN * (packet.len() as u64 - 9), "{spent}");
+    assert!(spent >= REPLAYS * (packet.len() as u64 - 9), "{spent}");
     assert_eq!(relay().relay.forwarded, relay().socket.forwarded);
     echo(&connection, 100_000).await;
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
 
-    end(&world, connection).await;
+    end(&topology, connection).await;
     let before = relay();
-    from(&world.other, &packet, &world.relay);
-    thief.sends(&packet, &world.relay);
+    from(&topology.other, &packet, &topology.relay);
+    attacker.replay(&packet, &topology.relay);
     eventually("they are strays", || {
-        relay().socket.strays >= before.socket.strays + 2 * AGAIN
+        relay().socket.strays >= before.socket.strays + 2 * REPLAYS
     })
     .await;
     assert_eq!(relay().relay.forwarded, before.relay.forwarded);
-    thief.has_heard_nothing();
+    attacker.assert_received_nothing();
 }
 
 #[tokio::test]
 async fn replayed_probes_prove_nothing() {
     // Helpers whose targets are known to them, as in a network in which every node has met some others.
     let servers: Vec<_> = (248..=253).map(server).collect();
-    for (place, server) in servers.iter().enumerate() {
-        for other in servers.iter().cycle().skip(place + 1).take(3) {
+    for (index, server) in servers.iter().enumerate() {
+        for other in servers.iter().cycle().skip(index + 1).take(3) {
             dial(server, other).await;
         }
     }
@@ -201,13 +206,13 @@ async fn replayed_probes_prove_nothing() {
     let probes = || -> Vec<_> {
         let all = servers
             .iter()
-            .map(|server| seen(server, socket_of(&subject), PROBE));
+            .map(|server| captured_packets(server, socket_of(&subject), PROBE));
         all.flatten().collect()
     };
     eventually("it is probed", || !probes().is_empty()).await;
     let probe = probes()[0].clone();
-    let thief = Thief::new(255);
-    let looked_at = async |before: SocketStats, sent| {
+    let attacker = Attacker::new(255);
+    let processed = async |before: SocketStats, sent| {
         eventually("they are looked at", || {
             let now = subject.quic_stats().socket;
             now.probes + now.overflowed >= before.probes + before.overflowed + sent
@@ -215,11 +220,11 @@ async fn replayed_probes_prove_nothing() {
         .await;
     };
     let before = subject.quic_stats().socket;
-    thief.sends(&probe, &subject);
+    attacker.replay(&probe, &subject);
     for server in &servers {
         from(server, &probe, &subject);
     }
-    looked_at(before, AGAIN * (1 + servers.len() as u64)).await;
+    processed(before, REPLAYS * (1 + servers.len() as u64)).await;
     // What it does next, it does after it has looked at them.
     dial(&subject, &servers[1]).await;
     let network_report = subject.reach().network_report().borrow().clone();
@@ -227,8 +232,8 @@ async fn replayed_probes_prove_nothing() {
         (network_report.role, network_report.reachable),
         (Role::Client, Vec::new())
     );
-    let at_thief = thief.0.local_addr().unwrap();
-    let told = |node: &QuicTransport| node.peers.sideband.between.has_sent_to(at_thief);
-    assert!(!told(&subject) && !servers.iter().any(|server| told(server)));
-    thief.has_heard_nothing();
+    let at_attacker = attacker.0.local_addr().unwrap();
+    let has_sent = |node: &QuicTransport| node.peers.sideband.test_nat.has_sent_to(at_attacker);
+    assert!(!has_sent(&subject) && !servers.iter().any(|server| has_sent(server)));
+    attacker.assert_received_nothing();
 }

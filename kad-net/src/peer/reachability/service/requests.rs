@@ -1,6 +1,6 @@
 //! Answers requests of other nodes about NAT traversal.
 
-use super::{ANSWER_WITHIN, Driver, Ended, MAX_ASKING, connection};
+use super::{Completion, MAX_PENDING_REQUESTS, REQUEST_TIMEOUT, Service, connection};
 use crate::Reply as _;
 use crate::mutex::Mutex;
 use crate::nat::agent::{Response, delegated};
@@ -11,7 +11,7 @@ use crate::quic::pool::InUse;
 use crate::quic::state::Request;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
-impl Driver {
+impl Service {
     /// Handles a request. It is refused if the address of the peer has changed, as packets to third parties may depend
     /// on the address.
     pub(super) fn on_inbound(&mut self, inbound: Request) {
@@ -76,7 +76,7 @@ impl Driver {
                 self.delegate(inbound, request.clone(), target, dial_back);
             }
         }
-        self.act(out);
+        self.perform(out);
     }
 
     /// Asks the target, and reports to the client whether it probes.
@@ -87,19 +87,19 @@ impl Driver {
         target: kad_core::NodeId,
         dial_back: ReachRequest,
     ) {
-        if self.asking.len() >= MAX_ASKING {
+        if self.pending.len() >= MAX_PENDING_REQUESTS {
             return self.answer(inbound, &request, &ReachAnswer::Refused(ReachRefusal::Busy));
         }
         let (network, link) = (self.network.clone(), self.network.transport.pool.open(&target));
-        self.asking.push(Box::pin(async move {
+        self.pending.push(Box::pin(async move {
             let answer = match link {
-                Some(link) => ask(&network, &link, &dial_back, ANSWER_WITHIN).await,
+                Some(link) => ask(&network, &link, &dial_back, REQUEST_TIMEOUT).await,
                 None => Err(crate::nat::agent::NoAnswer::Silent),
             };
             if let Ok(frame) = delegated(&answer).encode(&request) {
                 inbound.reply.send(frame).await;
             }
-            Ended::Answered {
+            Completion::Answered {
                 peer: target,
                 request: dial_back,
                 answer,
@@ -126,7 +126,7 @@ impl Driver {
         let offer = CircuitOffer {
             session,
             peer: from,
-            side: Side::Answerer,
+            side: Side::Responder,
             peer_host: from_host,
             seen,
             limits,

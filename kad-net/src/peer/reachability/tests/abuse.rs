@@ -26,11 +26,11 @@ async fn a_peer_can_have_only_its_own_address_probed() {
     let (helper, client) = (server(111), node(112, config(RoleChoice::Client)));
     let victim: SocketAddr = "127.0.250.1:4000".parse().unwrap();
     for address in [victim, "224.0.0.1:4000".parse().unwrap()] {
-        let answer = question(&client, &helper.local(), &check(address)).await;
+        let answer = request_once(&client, &helper.local(), &check(address)).await;
         assert_eq!(answer, refused(ReachRefusal::BadAddress));
     }
     // Its own address is allowed, but no node is available to probe it.
-    let answer = question(&client, &helper.local(), &check(socket_of(&client))).await;
+    let answer = request_once(&client, &helper.local(), &check(socket_of(&client))).await;
     assert_eq!(answer, refused(ReachRefusal::NoTarget));
 }
 
@@ -44,7 +44,7 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
             .count()
     };
     assert_eq!(dialled(), 100, "there is nobody to protect");
-    connector.went_public();
+    connector.enter_public_scope();
     assert!((1..100).contains(&dialled()));
 }
 
@@ -81,7 +81,7 @@ async fn one_peer_has_few_probes_in_a_minute() {
             address: victim,
             nonce: [nonce; 16],
         };
-        match question(&client, &target.local(), &request).await {
+        match request_once(&client, &target.local(), &request).await {
             Ok(ReachAnswer::Done) => granted += 1,
             other => assert_eq!(other, refused(ReachRefusal::Busy)),
         }
@@ -115,14 +115,14 @@ async fn a_peer_has_eight_requests_under_way_and_others_have_theirs() {
     }
     let request = check(socket_of(&hog));
     let link = link(&hog, &to).await;
-    let asked = futures::future::join_all((0..12).map(|_| ask(&hog.peers, &link, &request, PATIENCE)));
+    let asked = futures::future::join_all((0..12).map(|_| ask(&hog.peers, &link, &request, TIMEOUT)));
     let answers = soon(asked).await;
     let busy = answers
         .iter()
         .filter(|answer| **answer == refused(ReachRefusal::Busy))
         .count();
     assert_eq!(busy, 4, "{answers:?}");
-    let hello = question(&other, &to, &ReachRequest::Hello).await;
+    let hello = request_once(&other, &to, &ReachRequest::Hello).await;
     assert!(hello.is_ok(), "{hello:?}");
 }
 
@@ -187,18 +187,18 @@ async fn only_the_relays_of_a_node_can_announce_sessions_to_it() {
         seen: std::net::SocketAddr::new(host, 4001),
         limits: SessionLimits::of(&RelayConfig::default()),
     };
-    let answer = question(&outsider, &subject.local(), &incoming).await;
+    let answer = request_once(&outsider, &subject.local(), &incoming).await;
     assert_eq!(answer, refused(ReachRefusal::NoReservation));
     let go = ReachRequest::Go {
         session: crate::nat::relay::SessionId(5),
         wait: Duration::ZERO,
     };
-    let answer = question(&outsider, &subject.local(), &go).await;
+    let answer = request_once(&outsider, &subject.local(), &go).await;
     assert_eq!(answer, refused(ReachRefusal::NoSession));
     let meet = ReachRequest::Meet {
         session: crate::nat::relay::SessionId(5),
     };
-    let answer = question(&outsider, &subject.local(), &meet).await;
+    let answer = request_once(&outsider, &subject.local(), &meet).await;
     assert_eq!(answer, refused(ReachRefusal::NoSession));
 }
 
@@ -222,15 +222,15 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let subject = node(132, config(RoleChoice::Client));
     // Over a connection that this end can speak on as well.
     let link = link(&subject, &relay.contact).await;
-    stands(&subject, "has a place", |network_report| {
+    wait_for_report(&subject, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
     drop(link);
-    let told = |session| crate::peer::reachability::circuits::CircuitOffer {
+    let offer = |session| crate::peer::reachability::circuits::CircuitOffer {
         session: crate::nat::relay::SessionId(session),
         peer: key(133).node_id(),
-        side: crate::peer::sideband::Side::Answerer,
+        side: crate::peer::sideband::Side::Responder,
         peer_host: host(133).ip(),
         seen: host(132),
         limits: SessionLimits::of(&RelayConfig::default()),
@@ -238,10 +238,10 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let link = subject.state.pool.open(&relay.contact.id).unwrap();
     let mut opened: Vec<_> = (0..20)
         .filter_map(|session| {
-            crate::peer::reachability::circuits::begin(&subject.peers, &link, &told(session))
+            crate::peer::reachability::circuits::begin(&subject.peers, &link, &offer(session))
         })
         .collect();
     assert_eq!(opened.len(), 8);
     opened.pop();
-    assert!(crate::peer::reachability::circuits::begin(&subject.peers, &link, &told(30)).is_some());
+    assert!(crate::peer::reachability::circuits::begin(&subject.peers, &link, &offer(30)).is_some());
 }

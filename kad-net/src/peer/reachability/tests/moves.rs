@@ -12,7 +12,7 @@ use crate::wire::reach::ReachRefusal;
 
 /// What an on-path attacker does with the QUIC packets of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Theft {
+enum Spoofing {
     /// Nothing.
     None,
     /// Every one is sent on from the address of a victim, and does not come from the client.
@@ -31,9 +31,9 @@ struct Router {
     outside: Mutex<Arc<UdpSocket>>,
     client: Mutex<Option<SocketAddr>>,
     victim: UdpSocket,
-    theft: Mutex<Theft>,
+    spoofing: Mutex<Spoofing>,
     /// Packets that were stolen, and their bytes.
-    stolen: [AtomicUsize; 2],
+    spoofed: [AtomicUsize; 2],
 }
 
 impl Router {
@@ -46,11 +46,11 @@ impl Router {
             outside: Mutex::new(Arc::new(socket(first + 1).await)),
             client: Mutex::new(None),
             victim: socket(first + 2).await,
-            theft: Mutex::new(Theft::None),
-            stolen: Default::default(),
+            spoofing: Mutex::new(Spoofing::None),
+            spoofed: Default::default(),
         });
-        router.clone().let_back_in();
-        tokio::spawn(router.clone().let_out());
+        router.clone().forward_inbound();
+        tokio::spawn(router.clone().forward_outbound());
         router
     }
 
@@ -70,14 +70,14 @@ impl Router {
     /// It has another address from now on, and what comes to the old one is lost.
     async fn rebind(self: &Arc<Self>, n: u8) {
         *self.outside.lock().unwrap() = Arc::new(UdpSocket::bind(host(n)).await.unwrap());
-        self.clone().let_back_in();
+        self.clone().forward_inbound();
     }
 
-    fn steal(&self, theft: Theft) {
-        *self.theft.lock().unwrap() = theft;
+    fn spoof(&self, spoofing: Spoofing) {
+        *self.spoofing.lock().unwrap() = spoofing;
     }
 
-    async fn let_out(self: Arc<Self>) {
+    async fn forward_outbound(self: Arc<Self>) {
         let (mut buffer, mut seen) = (vec![0; 70_000], 0_u64);
         while let Ok((size, from)) = self.inside.recv_from(&mut buffer).await {
             *self.client.lock().unwrap() = Some(from);
@@ -85,24 +85,24 @@ impl Router {
             // Of a connection that stands: short headers (RFC 9000, section 17.3).
             let is_quic = packet[0] & 0xc0 == 0x40;
             seen += u64::from(is_quic);
-            let theft = *self.theft.lock().unwrap();
-            let stolen = match theft {
-                Theft::None => false,
-                Theft::All | Theft::Twice => is_quic,
-                Theft::EveryOther => is_quic && seen.is_multiple_of(2),
+            let spoofing = *self.spoofing.lock().unwrap();
+            let spoofed = match spoofing {
+                Spoofing::None => false,
+                Spoofing::All | Spoofing::Twice => is_quic,
+                Spoofing::EveryOther => is_quic && seen.is_multiple_of(2),
             };
-            if stolen {
-                self.stolen[0].fetch_add(1, Ordering::Relaxed);
-                self.stolen[1].fetch_add(size, Ordering::Relaxed);
+            if spoofed {
+                self.spoofed[0].fetch_add(1, Ordering::Relaxed);
+                self.spoofed[1].fetch_add(size, Ordering::Relaxed);
                 let _ = self.victim.send_to(packet, self.server).await;
             }
-            if !stolen || theft == Theft::Twice {
+            if !spoofed || spoofing == Spoofing::Twice {
                 let _ = self.outside().send_to(packet, self.server).await;
             }
         }
     }
 
-    fn let_back_in(self: Arc<Self>) {
+    fn forward_inbound(self: Arc<Self>) {
         let outside = self.outside();
         tokio::spawn(async move {
             let mut buffer = vec![0; 70_000];
@@ -131,7 +131,7 @@ impl Router {
 }
 
 /// A relay, a client that has its reservation there through a router, and another one; and the client's connection.
-struct World {
+struct Topology {
     relay: Arc<QuicTransport>,
     client: Arc<QuicTransport>,
     other: Arc<QuicTransport>,
@@ -139,7 +139,7 @@ struct World {
     link: InUse,
 }
 
-impl World {
+impl Topology {
     /// Takes six hosts.
     async fn new(first: u8) -> Self {
         Self::with(first, config(RoleChoice::Client)).await
@@ -152,7 +152,7 @@ impl World {
         let link = link(&client, &router.contact(&relay)).await;
         dial(&other, &relay).await;
         for one in [&client, &other] {
-            stands(one, "has a place", |network_report| {
+            wait_for_report(one, "has a place", |network_report| {
                 network_report.relays.len() == 1
             })
             .await;
@@ -174,47 +174,47 @@ impl World {
     }
 
     /// The client's connection, as the relay has it.
-    fn leg(&self) -> InUse {
+    fn link_at_relay(&self) -> InUse {
         self.relay.state.pool.open(&self.client.id).unwrap()
     }
 
     async fn ask(&self, request: &ReachRequest) -> Result<ReachAnswer, NoAnswer> {
-        soon(ask(&self.client.peers, &self.link, request, PATIENCE)).await
+        soon(ask(&self.client.peers, &self.link, request, TIMEOUT)).await
     }
 }
 
 /// Makes a client's packets come from a victim's address, while all nodes do what could direct traffic at the victim.
-async fn led_astray(first: u8, theft: Theft) {
-    let world = World::new(first).await;
-    let World {
+async fn check_spoofing(first: u8, spoofing: Spoofing) {
+    let topology = Topology::new(first).await;
+    let Topology {
         relay,
         client,
         other,
         router,
         ..
-    } = &world;
+    } = &topology;
     let mut arrivals = client.reach().sessions.intercept();
-    let opened = world.open().await;
+    let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
     let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
-    let leg = world.leg();
-    assert_eq!(leg.link().at, genuine);
+    let link_at_relay = topology.link_at_relay();
+    assert_eq!(link_at_relay.link().at, genuine);
     // The client is reported to be in both IP families, and the relay is about to pass that on.
-    relay.peers.connector.went_public();
-    let said = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
-    let said = Contact::new(client.id, said);
+    relay.peers.connector.enter_public_scope();
+    let claimed = QuicAddress::new(&[genuine, "[2001:db8::9]:4001".parse().unwrap()]).unwrap();
+    let claimed = Contact::new(client.id, claimed);
 
-    router.steal(theft);
-    let mut came = Vec::new();
-    let mut led = 0;
+    router.spoof(spoofing);
+    let mut received = Vec::new();
+    let mut redirects = 0;
     // A client that wants a session, one that only sends requests, and another one that wants both to meet, all the
     // time.
     let asking = {
-        let (client, link, other) = (client.clone(), world.link.clone(), other.local().id);
+        let (client, link, other) = (client.clone(), topology.link.clone(), other.local().id);
         let to_contact = router.contact(relay);
         tokio::spawn(async move {
             let request = ReachRequest::Open { to: other };
-            let asked = ask(&client.peers, &link, &request, PATIENCE);
+            let asked = ask(&client.peers, &link, &request, TIMEOUT);
             let rpc = client.request(&to_contact, Bytes::from_static(b"who is there"));
             tokio::join!(asked, rpc)
         })
@@ -228,12 +228,16 @@ async fn led_astray(first: u8, theft: Theft) {
     let _met = soon(meet(&other.peers, &opened)).await;
     eventually("a victim has got what was the client's", || {
         // Others receive the proven address, or none while the client has to connect again.
-        assert!(relay.proven(&said).is_none_or(|told| told == genuine.into()));
-        if leg.link().connection.remote_address() == victim {
-            led += 1;
+        assert!(
+            relay
+                .proven(&claimed)
+                .is_none_or(|address| address == genuine.into())
+        );
+        if link_at_relay.link().connection.remote_address() == victim {
+            redirects += 1;
         }
-        came.extend(router.at_victim());
-        led >= 20 && came.len() >= 2
+        received.extend(router.at_victim());
+        redirects >= 20 && received.len() >= 2
     })
     .await;
     // What is forwarded goes to where the client was proven to be.
@@ -249,10 +253,10 @@ async fn led_astray(first: u8, theft: Theft) {
     })
     .await;
     // A peer that opens a session meanwhile is given no other host.
-    let second = world.open().await;
+    let second = topology.open().await;
     assert_eq!(second.peer_host, genuine.ip());
 
-    router.steal(Theft::None);
+    router.spoof(Spoofing::None);
     // The honest connection goes on.
     inbound.reply.send(Bytes::from_static(b"it is us")).await;
     let (asked, answered) = soon(asking).await.unwrap();
@@ -261,64 +265,64 @@ async fn led_astray(first: u8, theft: Theft) {
         Ok(ReachAnswer::Opened { seen, .. }) => assert_eq!(seen, genuine),
         other => assert_eq!(other, Err(NoAnswer::Refused(ReachRefusal::AddressChanged))),
     }
-    let hello = world.ask(&ReachRequest::Hello).await;
+    let hello = topology.ask(&ReachRequest::Hello).await;
     assert!(matches!(hello, Ok(ReachAnswer::Hello { .. })), "{hello:?}");
-    assert!(!leg.link().has_moved() && leg.link().connection.close_reason().is_none());
+    assert!(!link_at_relay.link().has_moved() && link_at_relay.link().connection.close_reason().is_none());
 
     // All that the victim was sent are packets of the connection itself, and not more than QUIC allows for each move.
-    came.extend(router.at_victim());
-    let ours: Vec<_> = came.iter().filter(|packet| packet[0] & 0x40 == 0).collect();
+    received.extend(router.at_victim());
+    let ours: Vec<_> = received.iter().filter(|packet| packet[0] & 0x40 == 0).collect();
     assert!(ours.is_empty(), "the victim was sent {ours:?}");
-    let [packets, bytes] = [0, 1].map(|n| router.stolen[n].load(Ordering::Relaxed));
-    let sent: usize = came.iter().map(Vec::len).sum();
+    let [packets, bytes] = [0, 1].map(|n| router.spoofed[n].load(Ordering::Relaxed));
+    let sent: usize = received.iter().map(Vec::len).sum();
     assert!(
         sent <= 3 * bytes + packets * 1500,
         "{sent} bytes for {bytes} in {packets} packets"
     );
-    assert!(!relay.peers.sideband.between.has_sent_to(victim));
+    assert!(!relay.peers.sideband.test_nat.has_sent_to(victim));
     drop((opened, second, arrived));
 }
 
 #[tokio::test]
 async fn spoofing_the_source_of_all_packets_of_a_peer_redirects_only_that_connection() {
-    led_astray(190, Theft::All).await;
+    check_spoofing(190, Spoofing::All).await;
 }
 
 #[tokio::test]
 async fn spoofing_the_source_of_every_other_packet_of_a_peer_proves_no_address() {
-    led_astray(200, Theft::EveryOther).await;
+    check_spoofing(200, Spoofing::EveryOther).await;
 }
 
 #[tokio::test]
 async fn racing_the_packets_of_a_peer_from_another_address_proves_no_address() {
-    led_astray(210, Theft::Twice).await;
+    check_spoofing(210, Spoofing::Twice).await;
 }
 
 #[tokio::test]
 async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
-    let world = World::new(220).await;
-    let World {
+    let topology = Topology::new(220).await;
+    let Topology {
         relay,
         client,
         other,
         router,
         ..
-    } = &world;
+    } = &topology;
     let mut arrivals = client.reach().sessions.intercept();
-    let opened = world.open().await;
+    let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
     for n in [226, 227, 228] {
         router.rebind(n).await;
         let second = soon(open(&client.peers, &router.contact(relay), other.id)).await;
         let second = second.expect("it connects again and repeats its request");
         assert_eq!(second.seen, router.address());
-        assert_eq!(world.leg().link().at, router.address());
+        assert_eq!(topology.link_at_relay().link().at, router.address());
         // The session that was there before goes on.
-        let heard = client.quic_stats().socket.relayed;
+        let relayed_before = client.quic_stats().socket.relayed;
         eventually("it comes through", || {
             let to = opened.route.virtual_address();
             other.peers.sideband.send_relayed(to, b"\x40 a datagram");
-            client.quic_stats().socket.relayed > heard
+            client.quic_stats().socket.relayed > relayed_before
         })
         .await;
     }
@@ -328,50 +332,50 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
 
 #[tokio::test]
 async fn a_session_end_follows_its_peer_without_a_request() {
-    let world = World::new(230).await;
-    let mut arrivals = world.client.reach().sessions.intercept();
-    let opened = world.open().await;
+    let topology = Topology::new(230).await;
+    let mut arrivals = topology.client.reach().sessions.intercept();
+    let opened = topology.open().await;
     let _arrived = arrival(&mut arrivals).await;
-    world.router.rebind(236).await;
-    let heard = world.client.quic_stats().socket.relayed;
+    topology.router.rebind(236).await;
+    let relayed_before = topology.client.quic_stats().socket.relayed;
     // It sends keep-alives, like every node with a reservation.
     eventually("what is forwarded comes to the new address", || {
         let virtual_address = opened.route.virtual_address();
-        world
+        topology
             .other
             .peers
             .sideband
             .send_relayed(virtual_address, b"\x40 a datagram");
-        world.client.quic_stats().socket.relayed > heard
+        topology.client.quic_stats().socket.relayed > relayed_before
     })
     .await;
-    assert_eq!(world.leg().link().at, world.router.address());
+    assert_eq!(topology.link_at_relay().link().at, topology.router.address());
 }
 
 #[tokio::test]
 async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
     let patient = ReachConfig {
-        keep: 10 * PATIENCE,
+        keep: 10 * TIMEOUT,
         ..config(RoleChoice::Client)
     };
-    let world = World::with(30, patient).await;
-    let doubts = &world.client.peers.sessions;
-    let asked = || world.relay.quic_stats().reach_requests;
+    let topology = Topology::with(30, patient).await;
+    let sessions = &topology.client.peers.sessions;
+    let asked = || topology.relay.quic_stats().reach_requests;
     for n in [37, 38] {
-        world.router.rebind(n).await;
+        topology.router.rebind(n).await;
         let before = asked();
-        doubts.report_silence();
+        sessions.report_silence();
         eventually("the relay is told", || asked() > before).await;
         eventually("it has heard of it", || {
-            let leg = world.relay.state.pool.open(&world.client.id);
-            leg.is_some_and(|leg| leg.link().at == world.router.address())
+            let link_at_relay = topology.relay.state.pool.open(&topology.client.id);
+            link_at_relay.is_some_and(|link_at_relay| link_at_relay.link().at == topology.router.address())
         })
         .await;
     }
     // However often, there is one refresh in two seconds. A new connection causes a few requests more.
     let before = asked();
     for _ in 0..1000 {
-        doubts.report_silence();
+        sessions.report_silence();
         tokio::task::yield_now().await;
     }
     assert!(asked() <= before + 6);

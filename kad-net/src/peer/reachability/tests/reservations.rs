@@ -16,17 +16,17 @@ async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> 
 async fn a_relay_that_leaves_is_replaced_by_another() {
     let servers: Vec<_> = (61..66).map(server).collect();
     let client = client_of(66, &servers).await;
-    let before = stands(&client, "has three places", |network_report| {
+    let before = wait_for_report(&client, "has three places", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
     let lost = relays(&before)[0];
-    let place = servers
+    let index = servers
         .iter()
         .position(|server| server.local().id == lost)
         .unwrap();
-    soon(servers[place].close()).await;
-    let after = stands(&client, "has another", |network_report| {
+    soon(servers[index].close()).await;
+    let after = wait_for_report(&client, "has another", |network_report| {
         network_report.relays.len() == 3 && !relays(network_report).contains(&lost)
     })
     .await;
@@ -40,21 +40,21 @@ async fn a_relay_that_leaves_is_replaced_by_another() {
 async fn a_relay_that_falls_silent_is_replaced_by_another() {
     let servers: Vec<_> = (67..72).map(server).collect();
     let client = client_of(72, &servers).await;
-    let before = stands(&client, "has three places", |network_report| {
+    let before = wait_for_report(&client, "has three places", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
     let lost = relays(&before)[2];
     let silent = servers.iter().find(|server| server.local().id == lost).unwrap();
     silent.silence();
-    stands(&client, "has another", |network_report| {
+    wait_for_report(&client, "has another", |network_report| {
         network_report.relays.len() == 3 && !relays(network_report).contains(&lost)
     })
     .await;
 }
 
 /// A relay that grants a reservation and gives this response to keep-alives.
-fn relay_that_says(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'static) -> Scripted {
+fn scripted_relay(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'static) -> Scripted {
     let script: Script = Arc::new(move |request, from, _| {
         Some(match request {
             ReachRequest::Hello => ReachAnswer::Hello {
@@ -75,14 +75,14 @@ fn relay_that_says(n: u8, to_keep: impl Fn() -> ReachAnswer + Send + Sync + 'sta
 
 #[tokio::test]
 async fn a_relay_that_has_lost_a_reservation_is_left() {
-    let relay = relay_that_says(73, || ReachAnswer::Refused(ReachRefusal::NoReservation));
+    let relay = scripted_relay(73, || ReachAnswer::Refused(ReachRefusal::NoReservation));
     let client = node(74, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
-    stands(&client, "has a place", |network_report| {
+    wait_for_report(&client, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    stands(&client, "has none", |network_report| {
+    wait_for_report(&client, "has none", |network_report| {
         network_report.relays.is_empty()
     })
     .await;
@@ -90,19 +90,19 @@ async fn a_relay_that_has_lost_a_reservation_is_left() {
 
 #[tokio::test]
 async fn a_relay_that_is_busy_for_a_while_is_kept() {
-    let told = Arc::new(std::sync::atomic::AtomicU64::new(0));
-    let counting = told.clone();
-    let relay = relay_that_says(80, move || {
+    let refreshes = Arc::new(std::sync::atomic::AtomicU64::new(0));
+    let counting = refreshes.clone();
+    let relay = scripted_relay(80, move || {
         counting.fetch_add(1, Relaxed);
         ReachAnswer::Refused(ReachRefusal::Busy)
     });
     let client = node(81, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
-    let network_report = stands(&client, "has a place", |network_report| {
+    let network_report = wait_for_report(&client, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    eventually("it was told four times", || told.load(Relaxed) >= 4).await;
+    eventually("it was told four times", || refreshes.load(Relaxed) >= 4).await;
     assert_eq!(
         client.reach().network_report().borrow().relays,
         network_report.relays
@@ -113,7 +113,7 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
 async fn a_client_that_leaves_loses_its_reservation() {
     let relay = server(75);
     let client = client_of(76, std::slice::from_ref(&relay)).await;
-    stands(&client, "has a place", |network_report| {
+    wait_for_report(&client, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -134,9 +134,9 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
     let asks = node(78, config(RoleChoice::Client));
     let client = node(79, config(RoleChoice::Client));
     for relay in [&none, &asks] {
-        let refused = question(&client, &relay.local(), &ReachRequest::Reserve).await;
+        let refused = request_once(&client, &relay.local(), &ReachRequest::Reserve).await;
         assert_eq!(refused, Err(NoAnswer::Refused(ReachRefusal::Unsupported)));
-        let hello = question(&client, &relay.local(), &ReachRequest::Hello).await;
+        let hello = request_once(&client, &relay.local(), &ReachRequest::Hello).await;
         assert!(
             matches!(hello, Ok(ReachAnswer::Hello { relays: false, .. })),
             "{hello:?}"
@@ -147,8 +147,8 @@ async fn clients_and_nodes_that_do_not_relay_refuse_to_help() {
         address: socket_of(&client),
         nonce: [1; 16],
     };
-    let refused = question(&client, &asks.local(), &check).await;
+    let refused = request_once(&client, &asks.local(), &check).await;
     assert_eq!(refused, Err(NoAnswer::Refused(ReachRefusal::Unsupported)));
-    let kept = question(&client, &none.local(), &ReachRequest::Keep).await;
+    let kept = request_once(&client, &none.local(), &ReachRequest::Keep).await;
     assert_eq!(kept, Err(NoAnswer::Refused(ReachRefusal::NoReservation)));
 }

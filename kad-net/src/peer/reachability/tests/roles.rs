@@ -7,15 +7,15 @@ use crate::wire::reach::ReachRefusal;
 #[tokio::test]
 async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
     let all: Vec<_> = (1..5).map(|n| node(n, ReachConfig::default())).collect();
-    for (place, one) in all.iter().enumerate() {
-        for other in &all[place + 1..] {
+    for (index, one) in all.iter().enumerate() {
+        for other in &all[index + 1..] {
             dial(one, other).await;
         }
     }
     // One that came later and asks has had its answers, so the others had their time, too.
     let asking = node(5, config(RoleChoice::Client));
     dial(&asking, &all[0]).await;
-    stands(&asking, "has a place", |network_report| {
+    wait_for_report(&asking, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -33,15 +33,15 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
 #[tokio::test]
 async fn only_peers_that_a_node_has_dialled_are_asked() {
     let subject = node(6, config(RoleChoice::Client));
-    let caller = server(7);
-    dial(&caller, &subject).await;
+    let dialler = server(7);
+    dial(&dialler, &subject).await;
     let dialled = server(8);
     dial(&subject, &dialled).await;
-    stands(&subject, "has a place", |network_report| {
+    wait_for_report(&subject, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    assert_eq!(caller.quic_stats().reach_requests, 0);
+    assert_eq!(dialler.quic_stats().reach_requests, 0);
 }
 
 #[tokio::test]
@@ -58,7 +58,7 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
     // One that came later and asks has had its answers.
     let (asked, asking) = (server(156), node(157, config(RoleChoice::Client)));
     dial(&asking, &asked).await;
-    stands(&asking, "has a place", |network_report| {
+    wait_for_report(&asking, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -70,22 +70,22 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
 async fn strangers_that_call_make_a_node_serve() {
     let subject = node(10, config(RoleChoice::Auto));
     assert_eq!(subject.reach().network_report().borrow().role, Role::Client);
-    let callers: Vec<_> = (11..14).map(|n| node(n, ReachConfig::default())).collect();
-    for caller in &callers[..2] {
-        dial(caller, &subject).await;
+    let diallers: Vec<_> = (11..14).map(|n| node(n, ReachConfig::default())).collect();
+    for dialler in &diallers[..2] {
+        dial(dialler, &subject).await;
     }
     // Twice from one host is once.
     let again = node(11, ReachConfig::default());
     dial(&again, &subject).await;
     assert_eq!(subject.reach().network_report().borrow().reachable, []);
-    dial(&callers[2], &subject).await;
-    let network_report = stands(&subject, "serves", |network_report| {
+    dial(&diallers[2], &subject).await;
+    let network_report = wait_for_report(&subject, "serves", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
     // From now on it tells others that it does.
-    let hello = question(&again, &subject.local(), &ReachRequest::Hello).await;
+    let hello = request_once(&again, &subject.local(), &ReachRequest::Hello).await;
     let observed = socket_of(&again);
     assert_eq!(
         hello,
@@ -101,12 +101,12 @@ async fn strangers_that_call_make_a_node_serve() {
 #[tokio::test]
 async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
     let subject = node(15, config(RoleChoice::Auto));
-    let callers: Vec<_> = (16..20).map(|n| node(n, ReachConfig::default())).collect();
-    for caller in &callers {
-        dial(&subject, caller).await;
+    let diallers: Vec<_> = (16..20).map(|n| node(n, ReachConfig::default())).collect();
+    for dialler in &diallers {
+        dial(&subject, dialler).await;
         // Another node on the same host.
         let host = node(
-            socket_of(caller)
+            socket_of(dialler)
                 .ip()
                 .to_string()
                 .split('.')
@@ -121,7 +121,7 @@ async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
     // One stranger more is not enough for a proof, but its call is heard after theirs.
     let last = node(20, ReachConfig::default());
     dial(&last, &subject).await;
-    let hello = question(&last, &subject.local(), &ReachRequest::Hello).await;
+    let hello = request_once(&last, &subject.local(), &ReachRequest::Hello).await;
     assert!(
         matches!(hello, Ok(ReachAnswer::Hello { is_server: false, .. })),
         "{hello:?}"
@@ -135,14 +135,14 @@ async fn probes_of_nodes_that_it_never_contacted_make_a_node_serve() {
     let subject = node(30, config(RoleChoice::Auto));
     dial(&subject, &helpers[0]).await;
     dial(&subject, &helpers[4]).await;
-    let network_report = stands(&subject, "serves", |network_report| {
+    let network_report = wait_for_report(&subject, "serves", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
     assert!(subject.quic_stats().socket.probes >= 3);
     // It needs no relay any more.
-    stands(&subject, "gives its places up", |network_report| {
+    wait_for_report(&subject, "gives its places up", |network_report| {
         network_report.relays.is_empty()
     })
     .await;
@@ -153,11 +153,11 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     // The node knows none of the targets of the three.
     let helpers = servers(141..153).await;
     let subject = node(40, config(RoleChoice::Auto));
-    wall(&subject);
+    enable_filtering(&subject);
     for helper in helpers.iter().step_by(4) {
         dial(&subject, helper).await;
     }
-    let network_report = stands(&subject, "has three places", |network_report| {
+    let network_report = wait_for_report(&subject, "has three places", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
@@ -193,7 +193,7 @@ async fn liars_among_the_observers_are_outvoted() {
     for peer in liars.iter().chain(&fair) {
         link(&subject, &peer.contact).await;
     }
-    let network_report = stands(&subject, "is seen", |network_report| {
+    let network_report = wait_for_report(&subject, "is seen", |network_report| {
         network_report.class == crate::nat::observation::NatClass::EndpointIndependent
     })
     .await;
@@ -203,18 +203,18 @@ async fn liars_among_the_observers_are_outvoted() {
 #[tokio::test]
 async fn another_network_voids_what_was_proven_in_the_old_one() {
     let subject = node(50, config(RoleChoice::Auto));
-    let callers: Vec<_> = (51..54).map(|n| node(n, ReachConfig::default())).collect();
+    let diallers: Vec<_> = (51..54).map(|n| node(n, ReachConfig::default())).collect();
     // The first report to a node does not count as a change.
     subject.reach().network_changed(vec![host(50).ip()]);
-    for caller in &callers {
-        dial(caller, &subject).await;
+    for dialler in &diallers {
+        dial(dialler, &subject).await;
     }
-    stands(&subject, "serves", |network_report| {
+    wait_for_report(&subject, "serves", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     subject.reach().network_changed(vec![host(51).ip()]);
-    let network_report = stands(&subject, "only asks", |network_report| {
+    let network_report = wait_for_report(&subject, "only asks", |network_report| {
         network_report.role == Role::Client
     })
     .await;
@@ -226,7 +226,7 @@ async fn a_port_mapping_is_reported_as_such() {
     let subject = node(55, ReachConfig::default());
     let mapped: Vec<SocketAddr> = (1..=40).map(|port| ([8, 8, 8, 8], 4000 + port).into()).collect();
     subject.reach().set_mapped(mapped.clone());
-    let network_report = stands(&subject, "is mapped", |network_report| {
+    let network_report = wait_for_report(&subject, "is mapped", |network_report| {
         !network_report.mapped.is_empty()
     })
     .await;
@@ -269,7 +269,7 @@ async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
     for helper in &helpers {
         link(&subject, &helper.contact).await;
     }
-    let network_report = stands(&subject, "serves", |network_report| {
+    let network_report = wait_for_report(&subject, "serves", |network_report| {
         network_report.role == Role::Server
     })
     .await;
@@ -283,31 +283,31 @@ async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
 async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     let relay = node(183, config(RoleChoice::Auto));
     relay.reach().network_changed(vec![host(183).ip()]);
-    let callers: Vec<_> = (184..187).map(|n| node(n, ReachConfig::default())).collect();
-    for caller in &callers {
-        dial(caller, &relay).await;
+    let diallers: Vec<_> = (184..187).map(|n| node(n, ReachConfig::default())).collect();
+    for dialler in &diallers {
+        dial(dialler, &relay).await;
     }
-    stands(&relay, "serves", |network_report| {
+    wait_for_report(&relay, "serves", |network_report| {
         network_report.role == Role::Server
     })
     .await;
-    let reserved = question(&callers[0], &relay.local(), &ReachRequest::Reserve).await;
+    let reserved = request_once(&diallers[0], &relay.local(), &ReachRequest::Reserve).await;
     assert!(
         matches!(reserved, Ok(ReachAnswer::Reserved { .. })),
         "{reserved:?}"
     );
-    let kept = question(&callers[0], &relay.local(), &ReachRequest::Keep).await;
+    let kept = request_once(&diallers[0], &relay.local(), &ReachRequest::Keep).await;
     assert!(matches!(kept, Ok(ReachAnswer::Kept { .. })), "{kept:?}");
     relay.reach().network_changed(vec![host(184).ip()]);
-    stands(&relay, "only asks", |network_report| {
+    wait_for_report(&relay, "only asks", |network_report| {
         network_report.role == Role::Client
     })
     .await;
     let none = Err(NoAnswer::Refused(ReachRefusal::NoReservation));
-    let to = callers[0].local().id;
-    let opened = question(&callers[1], &relay.local(), &ReachRequest::Open { to }).await;
+    let to = diallers[0].local().id;
+    let opened = request_once(&diallers[1], &relay.local(), &ReachRequest::Open { to }).await;
     assert_eq!(opened, none);
-    let kept = question(&callers[0], &relay.local(), &ReachRequest::Keep).await;
+    let kept = request_once(&diallers[0], &relay.local(), &ReachRequest::Keep).await;
     assert_eq!(kept, none);
     assert_eq!(relay.quic_stats().relay.reservations, 0);
 }

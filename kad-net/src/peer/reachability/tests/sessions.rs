@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::nat::relay::RelayConfig;
-use crate::peer::reachability::circuits::{NotOpened, RelayNotification, meet, open};
+use crate::peer::reachability::circuits::{RelayError, RelayNotification, meet, open};
 use crate::peer::sideband::Side;
 use crate::wire::reach::ReachRefusal;
 
 /// A relay, and two clients that have a reservation there.
-async fn meeting(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {
+async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {
     let relay = node(
         first,
         ReachConfig {
@@ -18,7 +18,7 @@ async fn meeting(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {
     let [one, other] = [first + 1, first + 2].map(|n| node(n, config(RoleChoice::Client)));
     for client in [&one, &other] {
         dial(client, &relay).await;
-        stands(client, "has a place", |network_report| {
+        wait_for_report(client, "has a place", |network_report| {
             network_report.relays.len() == 1
         })
         .await;
@@ -28,7 +28,7 @@ async fn meeting(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>; 3] {
 
 #[tokio::test]
 async fn two_that_cannot_be_dialled_meet_at_a_relay() {
-    let [relay, one, other] = meeting(91, RelayConfig::default()).await;
+    let [relay, one, other] = relay_and_clients(91, RelayConfig::default()).await;
     let mut arrivals = other.reach().sessions.intercept();
     let opened = soon(open(&one.peers, &relay.local(), other.local().id))
         .await
@@ -36,7 +36,7 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
     let arrived = arrival(&mut arrivals).await;
     assert_eq!(opened.session, arrived.session);
     assert_eq!((opened.peer, arrived.peer), (other.local().id, one.local().id));
-    assert_eq!((opened.side, arrived.side), (Side::Opener, Side::Answerer));
+    assert_eq!((opened.side, arrived.side), (Side::Initiator, Side::Responder));
     assert_eq!(
         (opened.relay, arrived.relay),
         (relay.local().id, relay.local().id)
@@ -62,13 +62,13 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
     // A third client cannot control the session, even with a reservation there.
     let outsider = node(159, config(RoleChoice::Client));
     dial(&outsider, &relay).await;
-    stands(&outsider, "has a place", |network_report| {
+    wait_for_report(&outsider, "has a place", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
     let session = opened.session;
     for request in [ReachRequest::Meet { session }, ReachRequest::Close { session }] {
-        let answer = question(&outsider, &relay.local(), &request).await;
+        let answer = request_once(&outsider, &relay.local(), &request).await;
         match request {
             ReachRequest::Close { .. } => assert_eq!(answer, Ok(ReachAnswer::Done)),
             _ => assert_eq!(answer, Err(NoAnswer::Refused(ReachRefusal::NoSession))),
@@ -78,20 +78,20 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
 
     // Both are notified once of when to start hole punching.
     let wait = soon(meet(&one.peers, &opened)).await.unwrap();
-    let told = soon(arrivals.recv()).await;
+    let signal = soon(arrivals.recv()).await;
     let Some(RelayNotification::Go {
         session,
         wait: others,
         ..
-    }) = told
+    }) = signal
     else {
-        panic!("no GO: {told:?}");
+        panic!("no GO: {signal:?}");
     };
     assert_eq!(session, opened.session);
     assert!(wait < Duration::from_millis(500) && others < Duration::from_millis(500));
     assert_eq!(
         soon(meet(&one.peers, &opened)).await,
-        Err(NotOpened::Refused(ReachRefusal::Busy))
+        Err(RelayError::Refused(ReachRefusal::Busy))
     );
 
     // Closing it at one end closes it for both.
@@ -106,7 +106,7 @@ async fn a_session_whose_time_is_over_is_so_at_both_ends() {
         session: Duration::from_millis(100),
         ..RelayConfig::default()
     };
-    let [relay, one, other] = meeting(94, limits).await;
+    let [relay, one, other] = relay_and_clients(94, limits).await;
     let mut arrivals = other.reach().sessions.intercept();
     let opened = soon(open(&one.peers, &relay.local(), other.local().id))
         .await
@@ -123,7 +123,7 @@ async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
         session_bytes: 100,
         ..RelayConfig::default()
     };
-    let [relay, one, other] = meeting(97, limits).await;
+    let [relay, one, other] = relay_and_clients(97, limits).await;
     let mut arrivals = other.reach().sessions.intercept();
     let opened = soon(open(&one.peers, &relay.local(), other.local().id))
         .await
@@ -141,7 +141,7 @@ async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
 
 #[tokio::test]
 async fn the_end_of_one_end_or_of_the_relay_ends_a_session() {
-    let [relay, one, other] = meeting(100, RelayConfig::default()).await;
+    let [relay, one, other] = relay_and_clients(100, RelayConfig::default()).await;
     let mut arrivals = other.reach().sessions.intercept();
     let opened = soon(open(&one.peers, &relay.local(), other.local().id))
         .await
@@ -163,17 +163,17 @@ async fn the_end_of_one_end_or_of_the_relay_ends_a_session() {
 
 #[tokio::test]
 async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessions() {
-    let [relay, one, other] = meeting(104, RelayConfig::default()).await;
+    let [relay, one, other] = relay_and_clients(104, RelayConfig::default()).await;
     let absent = key(200).node_id();
     assert_eq!(
         soon(open(&one.peers, &relay.local(), absent)).await.unwrap_err(),
-        NotOpened::Refused(ReachRefusal::NoReservation)
+        RelayError::Refused(ReachRefusal::NoReservation)
     );
     assert_eq!(
         soon(open(&one.peers, &relay.local(), one.local().id))
             .await
             .unwrap_err(),
-        NotOpened::Refused(ReachRefusal::Same)
+        RelayError::Refused(ReachRefusal::Same)
     );
     // A peer has two with one other at a time, and others when those are over.
     let _waiting = other.reach().sessions.intercept();
@@ -190,7 +190,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
         soon(open(&outsider.peers, &relay.local(), other.local().id))
             .await
             .unwrap_err(),
-        NotOpened::Refused(ReachRefusal::Full)
+        RelayError::Refused(ReachRefusal::Full)
     );
     drop(opened);
     eventually("they are gone", || relay.quic_stats().relay.sessions == 0).await;
@@ -203,7 +203,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
 
 #[tokio::test]
 async fn an_abandoned_session_is_closed_as_soon_as_it_opens() {
-    let [relay, one, other] = meeting(108, RelayConfig::default()).await;
+    let [relay, one, other] = relay_and_clients(108, RelayConfig::default()).await;
     let mut arrivals = other.reach().sessions.intercept();
     let (relayed, to) = (relay.local(), other.local().id);
     let mut opening = Box::pin(open(&one.peers, &relayed, to));
@@ -221,7 +221,7 @@ async fn declining_a_session_ends_it_for_the_initiator() {
         sessions_per_target: 16,
         ..RelayConfig::default()
     };
-    let [relay, one, other] = meeting(160, many).await;
+    let [relay, one, other] = relay_and_clients(160, many).await;
     // The most sessions that one relay may announce; none is accepted.
     let _waiting = other.reach().sessions.intercept();
     let mut opened = Vec::new();
@@ -244,13 +244,13 @@ async fn declining_a_session_ends_it_for_the_initiator() {
 
 #[tokio::test]
 async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
-    let [relay, one, other] = meeting(181, RelayConfig::default()).await;
+    let [relay, one, other] = relay_and_clients(181, RelayConfig::default()).await;
     let mut arrivals = other.reach().sessions.intercept();
     let opened = soon(open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
-    let released = question(&other, &relay.local(), &ReachRequest::Release).await;
+    let released = request_once(&other, &relay.local(), &ReachRequest::Release).await;
     assert_eq!(released, Ok(ReachAnswer::Done));
     one.peers
         .sideband

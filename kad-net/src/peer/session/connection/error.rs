@@ -40,7 +40,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// The connection ended before it was open.
-    pub(crate) fn of_end(error: ConnectionError) -> Self {
+    pub(crate) fn from_end(error: ConnectionError) -> Self {
         match error {
             ConnectionError::TransportClosed => Self::Closed,
             error => Self::Lost(error),

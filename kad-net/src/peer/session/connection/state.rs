@@ -16,8 +16,8 @@ use super::{Connection, ConnectionError, DatagramError, Handle, Protocol};
 use crate::mutex::Mutex;
 use crate::peer::session::accept;
 use crate::peer::session::header::{Answer, ConnectionId, Header};
-use crate::peer::session::{LivePath, PeerSession, Window, ended_with, some_path};
-use crate::peer::virtual_socket::Migrating;
+use crate::peer::session::{Path, PeerSession, Window, ended_with, wait_for_path};
+use crate::peer::virtual_socket::MigratingEndpoint;
 use crate::peer::waiting::maybe;
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -26,14 +26,14 @@ use crate::quic::tasks::TaskToken;
 pub(crate) const MAX_STREAMS: usize = 64;
 
 /// Interval of checks whether a connection may change its path; below most round trips.
-const CONFIRMED_SOON: Duration = Duration::from_millis(10);
+const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A peer that does not know a connection may have closed it. Its CONNECTION_CLOSE may arrive this much later; without
 /// the wait, the peer would seem to have restarted.
-const CLOSE_ARRIVES: Duration = Duration::from_secs(1);
+const CLOSE_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Shared by the handles, the streams and the task of one connection.
-pub(crate) struct State {
+pub(crate) struct ConnectionState {
     pub(crate) id: ConnectionId,
     pub(crate) protocol: Protocol,
     /// Whether this node opened it.
@@ -45,18 +45,18 @@ pub(crate) struct State {
     /// Set after its handshake.
     quic: watch::Sender<Option<quinn::Connection>>,
     /// Permits for streams of this end.
-    places: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
     /// Completely read streams of which the peer's node does not know that yet.
     unreported: watch::Sender<usize>,
     /// Streams that were shut down and that the peer's application has not read to the end, and whether they have data.
-    untaken: watch::Sender<HashMap<u64, bool>>,
+    undelivered: watch::Sender<HashMap<u64, bool>>,
     /// Whether one of them was lost.
-    is_cut: AtomicBool,
+    has_lost_data: AtomicBool,
     /// The flow-control window of the connection.
     window: Mutex<Window>,
 }
 
-impl State {
+impl ConnectionState {
     pub(crate) fn new(
         id: ConnectionId,
         protocol: Protocol,
@@ -72,10 +72,10 @@ impl State {
             session,
             ended: watch::Sender::new(None),
             quic: watch::Sender::new(None),
-            places: Arc::new(Semaphore::new(MAX_STREAMS)),
+            stream_permits: Arc::new(Semaphore::new(MAX_STREAMS)),
             unreported: watch::Sender::default(),
-            untaken: watch::Sender::default(),
-            is_cut: AtomicBool::new(false),
+            undelivered: watch::Sender::default(),
+            has_lost_data: AtomicBool::new(false),
         })
     }
 
@@ -109,7 +109,7 @@ impl State {
     }
 
     /// Ends the connection after an error of QUIC. Returns the first reason.
-    pub(crate) fn ended_by(&self, error: &quinn::ConnectionError) -> ConnectionError {
+    pub(crate) fn on_quic_error(&self, error: &quinn::ConnectionError) -> ConnectionError {
         let by_quic = match error {
             quinn::ConnectionError::ApplicationClosed(close) if close.error_code != code::SHUTDOWN => {
                 ConnectionError::ClosedByPeer
@@ -151,50 +151,50 @@ impl State {
         }
     }
 
-    /// Moves the connection to the best path until it ends. An inbound one is accepted at `place`.
-    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, place: Option<OwnedPermit<Connection>>) {
+    /// Moves the connection to the best path until it ends. An inbound one is accepted at `permit`.
+    pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, permit: Option<OwnedPermit<Connection>>) {
         let mut migrating = None;
-        if let Err(error) = self.follow_paths(&mut migrating, place).await {
-            self.session.forget(&self, error);
+        if let Err(error) = self.follow_paths(&mut migrating, permit).await {
+            self.session.close_connection(&self, error);
         }
         if let Some(migrating) = migrating {
             // The peer may still have to learn that it is closed.
-            migrating.over().await;
+            migrating.wait_idle().await;
         }
         drop(alive);
     }
 
     async fn follow_paths(
         self: &Arc<Self>,
-        migrating: &mut Option<Migrating>,
-        place: Option<OwnedPermit<Connection>>,
+        migrating: &mut Option<MigratingEndpoint>,
+        permit: Option<OwnedPermit<Connection>>,
     ) -> Result<(), ConnectionError> {
         let mut ended = self.ended();
         let (mut best, mut healthy) = (self.session.best(), self.session.healthy());
         let path = tokio::select! {
             error = ended_with(&mut ended) => return Err(error),
-            path = some_path(&mut best) => path,
+            path = wait_for_path(&mut best) => path,
         };
         healthy.borrow_and_update();
         let name = self.id.name();
-        let shakes_hands = match self.dialled {
+        let connecting = match self.dialled {
             true => {
                 let to = path.target();
-                let dialled = self.session.all.dialler.endpoint(to);
+                let dialled = self.session.all.endpoints.endpoint(to);
                 // Too many connections, or the transport is closed.
                 let new = migrating.insert(dialled.map_err(|_| ConnectionError::ClosedHere)?);
                 Some(new.connect(&name).map_err(|_| ConnectionError::TransportClosed)?)
             }
             false => None,
         };
-        let carried = async {
-            if let Some(connecting) = shakes_hands {
-                self.set_quic(connecting.await.map_err(|error| self.ended_by(&error))?);
+        let serving = async {
+            if let Some(connecting) = connecting {
+                self.set_quic(connecting.await.map_err(|error| self.on_quic_error(&error))?);
             }
-            let comes = tokio::time::timeout(self.session.all.stream_deadline, self.quic());
-            let quic = comes.await.map_err(|_| ConnectionError::ClosedByPeer)??;
-            if let Some(place) = place {
-                let queue = place.send(Connection::new(self.clone()));
+            let established = tokio::time::timeout(self.session.all.stream_deadline, self.quic());
+            let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
+            if let Some(permit) = permit {
+                let queue = permit.send(Connection::new(self.clone()));
                 if queue.is_closed() {
                     // The listener is gone.
                     return Err(ConnectionError::ClosedHere);
@@ -202,49 +202,49 @@ impl State {
             }
             loop {
                 match quic.accept_uni().await {
-                    Ok(mut taken) => {
+                    Ok(mut report) => {
                         let mut stream = [0; 8];
-                        if taken.read_exact(&mut stream).await.is_ok() {
+                        if report.read_exact(&mut stream).await.is_ok() {
                             let stream = u64::from_be_bytes(stream);
-                            self.untaken
-                                .send_if_modified(|untaken| untaken.remove(&stream).is_some());
+                            self.undelivered
+                                .send_if_modified(|undelivered| undelivered.remove(&stream).is_some());
                         }
                     }
-                    Err(error) => return Err(self.ended_by(&error)),
+                    Err(error) => return Err(self.on_quic_error(&error)),
                 }
             }
         };
-        tokio::pin!(carried);
-        let mut attached = Some(path.attach(&self.session));
+        tokio::pin!(serving);
+        let mut current = Some(path.mark_in_use(&self.session));
         // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
         // until the server has confirmed the handshake, or the path is closed.
-        let mut first = self.dialled.then(|| path.attach(&self.session));
+        let mut first = self.dialled.then(|| path.mark_in_use(&self.session));
         drop(path);
-        let (mut asks, mut moves) = (None, false);
+        let (mut known_request, mut is_unconfirmed) = (None, false);
         loop {
             tokio::select! {
-                over = &mut carried => return over,
-                is_known = maybe(asks.as_mut()) => {
-                    asks = None;
+                result = &mut serving => return result,
+                is_known = maybe(known_request.as_mut()) => {
+                    known_request = None;
                     if is_known {
                         continue;
                     }
-                    let closed = tokio::time::timeout(CLOSE_ARRIVES, &mut carried).await;
+                    let closed = tokio::time::timeout(CLOSE_GRACE_PERIOD, &mut serving).await;
                     return closed.unwrap_or(Err(ConnectionError::Forgotten));
                 }
                 error = ended_with(&mut ended) => return Err(error),
                 Ok(()) = best.changed() => {
-                    let now: Option<Arc<LivePath>> = best.borrow_and_update().clone();
+                    let now: Option<Arc<Path>> = best.borrow_and_update().clone();
                     let Some(now) = now else {
                         // A relay closes circuits whose path is lost, so no handshake can begin over it.
-                        (attached, first) = (None, None);
+                        (current, first) = (None, None);
                         continue;
                     };
-                    if attached.as_ref().is_some_and(|attached| attached.path.number == now.number) {
+                    if current.as_ref().is_some_and(|current| current.path.number == now.number) {
                         continue;
                     }
-                    attached = Some(now.attach(&self.session));
-                    asks = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(now, self.id).boxed());
+                    current = Some(now.mark_in_use(&self.session));
+                    known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(now, self.id).boxed());
                 }
                 Ok(()) = healthy.changed() => {
                     // The path answers again.
@@ -252,12 +252,12 @@ impl State {
                         continue;
                     }
                 }
-                () = tokio::time::sleep(CONFIRMED_SOON), if moves => {}
+                () = tokio::time::sleep(CONFIRMATION_POLL_INTERVAL), if is_unconfirmed => {}
             }
-            first.take_if(|first| self.is_confirmed() || first.path.is_dead());
-            moves = first.is_some();
-            if let (Some(migrating), Some(attached), false) = (&mut *migrating, &attached, moves) {
-                migrating.migrate(attached.path.target());
+            first.take_if(|first| self.is_confirmed() || first.path.is_closed());
+            is_unconfirmed = first.is_some();
+            if let (Some(migrating), Some(current), false) = (&mut *migrating, &current, is_unconfirmed) {
+                migrating.migrate(current.path.target());
             }
         }
     }
@@ -287,16 +287,16 @@ impl State {
         let quic = self.quic().await?;
         let opening = async {
             // The semaphore is never closed.
-            let place = self.places.clone().acquire_owned().await.ok();
-            quic.open_bi().await.map(|(send, recv)| (send, recv, place))
+            let permit = self.stream_permits.clone().acquire_owned().await.ok();
+            quic.open_bi().await.map(|(send, recv)| (send, recv, permit))
         };
         let mut ended = self.ended();
-        let (send, recv, place) = tokio::select! {
+        let (send, recv, permit) = tokio::select! {
             biased;
             error = ended_with(&mut ended) => return Err(error),
-            opened = opening => opened.map_err(|error| self.ended_by(&error))?,
+            opened = opening => opened.map_err(|error| self.on_quic_error(&error))?,
         };
-        let mut stream = Stream::new(send, recv, handle.clone(), place);
+        let mut stream = Stream::new(send, recv, handle.clone(), permit);
         stream.begin().await;
         Ok(stream)
     }
@@ -307,7 +307,10 @@ impl State {
             // Streams received before its end are still available.
             Err(error) => self.quic.borrow().clone().ok_or(error)?,
         };
-        let (send, recv) = quic.accept_bi().await.map_err(|error| self.ended_by(&error))?;
+        let (send, recv) = quic
+            .accept_bi()
+            .await
+            .map_err(|error| self.on_quic_error(&error))?;
         Ok(Stream::accepted(send, recv, handle.clone()))
     }
 
@@ -334,14 +337,14 @@ impl State {
     }
 
     /// Waits until the peer's node knows of all completely read streams.
-    pub(crate) async fn until_reported(&self) {
+    pub(crate) async fn reads_reported(&self) {
         // `self` holds the sender.
         let _ = self.unreported.subscribe().wait_for(|count| *count == 0).await;
     }
 
     /// A stream was shut down. Waits until the peer's application has read it, or makes no progress. An empty stream
     /// cannot lose data.
-    pub(crate) fn delivers<F>(
+    pub(crate) fn track_delivery<F>(
         self: &Arc<Self>,
         stream: StreamId,
         has_bytes: bool,
@@ -351,13 +354,13 @@ impl State {
         F: Future<Output = Result<Option<VarInt>, StoppedError>> + Send,
     {
         let (state, stream) = (self.clone(), VarInt::from(stream).into_inner());
-        let mut untaken = self.untaken.subscribe();
-        self.untaken.send_modify(|untaken| {
-            untaken.insert(stream, has_bytes);
+        let mut undelivered = self.undelivered.subscribe();
+        self.undelivered.send_modify(|undelivered| {
+            undelivered.insert(stream, has_bytes);
         });
         async move {
-            let taken = untaken.wait_for(|untaken| !untaken.contains_key(&stream));
-            let cut = async {
+            let read = undelivered.wait_for(|undelivered| !undelivered.contains_key(&stream));
+            let aborted = async {
                 match stopped.await {
                     Ok(Some(_)) => {}
                     // The peer's node has all data, but its application has not read it.
@@ -370,14 +373,14 @@ impl State {
             };
             tokio::select! {
                 biased;
-                _ = taken => {}
-                () = cut => {}
-                () = state.stalls() => {}
+                _ = read => {}
+                () = aborted => {}
+                () = state.stalled() => {}
             }
-            state.untaken.send_if_modified(|untaken| {
-                let left = untaken.remove(&stream);
+            state.undelivered.send_if_modified(|undelivered| {
+                let left = undelivered.remove(&stream);
                 if left == Some(true) {
-                    state.is_cut.store(true, Ordering::Release);
+                    state.has_lost_data.store(true, Ordering::Release);
                 }
                 left.is_some()
             });
@@ -385,15 +388,15 @@ impl State {
     }
 
     /// Waits until the peer has made no progress for `path_timeout`.
-    async fn stalls(&self) {
-        let taken = || {
+    async fn stalled(&self) {
+        let progress = || {
             let stats = self.quic.borrow().as_ref().map(|quic| quic.stats().frame_rx);
             stats.map(|rx| (rx.max_stream_data, rx.max_data, rx.stream))
         };
-        let mut before = taken();
+        let mut before = progress();
         loop {
             tokio::time::sleep(self.session.all.path_timeout).await;
-            let now = taken();
+            let now = progress();
             if now == before {
                 return;
             }
@@ -403,13 +406,14 @@ impl State {
 
     /// Whether the peer has read every stream that was shut down.
     pub(crate) fn has_delivered(&self) -> bool {
-        !self.is_cut.load(Ordering::Acquire) && !self.untaken.borrow().values().any(|has_bytes| *has_bytes)
+        !self.has_lost_data.load(Ordering::Acquire)
+            && !self.undelivered.borrow().values().any(|has_bytes| *has_bytes)
     }
 
     /// Waits until the peer has read every stream that was shut down, or makes no progress.
-    pub(crate) async fn until_delivered(&self) {
+    pub(crate) async fn all_delivered(&self) {
         // `self` holds the sender.
-        let _ = self.untaken.subscribe().wait_for(HashMap::is_empty).await;
+        let _ = self.undelivered.subscribe().wait_for(HashMap::is_empty).await;
     }
 
     pub(crate) fn max_datagram_size(&self) -> Option<usize> {
@@ -425,7 +429,7 @@ impl State {
         };
         match quic.send_datagram(Bytes::copy_from_slice(datagram)) {
             Ok(()) => Ok(()),
-            Err(SendDatagramError::ConnectionLost(error)) => Err(self.ended_by(&error).into()),
+            Err(SendDatagramError::ConnectionLost(error)) => Err(self.on_quic_error(&error).into()),
             Err(_) => Err(DatagramError::TooLarge {
                 size: datagram.len(),
                 most: quic.max_datagram_size().unwrap_or(0),
@@ -438,7 +442,9 @@ impl State {
             Ok(quic) => quic,
             Err(error) => self.quic.borrow().clone().ok_or(error)?,
         };
-        quic.read_datagram().await.map_err(|error| self.ended_by(&error))
+        quic.read_datagram()
+            .await
+            .map_err(|error| self.on_quic_error(&error))
     }
 
     /// Datagrams received, ack-eliciting frames sent, and stream frames in both directions.
@@ -453,7 +459,7 @@ impl State {
 }
 
 /// Asks the peer whether it still knows a connection.
-async fn is_known(path: Arc<LivePath>, id: ConnectionId) -> bool {
+async fn is_known(path: Arc<Path>, id: ConnectionId) -> bool {
     let answer = accept::ask(&path, &Header::Known { id }).await;
     !matches!(answer, Ok(Some(Answer::NotListening)))
 }

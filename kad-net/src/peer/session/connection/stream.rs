@@ -12,7 +12,7 @@ use quinn::{ReadError, RecvStream, SendStream, WriteError};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{ConnectionError, Handle, State};
+use super::{ConnectionError, ConnectionState, Handle};
 use crate::quic::error::code;
 
 /// A bidirectional byte stream of a [`Connection`](super::Connection), independent of the path.
@@ -28,12 +28,12 @@ pub struct Stream {
     recv: RecvStream,
     handle: Arc<Handle>,
     /// Whether the first byte of an inbound stream is still unread.
-    begins: bool,
+    has_prefix: bool,
     has_written: bool,
-    is_shut: bool,
+    is_shut_down: bool,
     is_read: bool,
     was_reset: bool,
-    place: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Why a stream failed.
@@ -71,17 +71,17 @@ impl Stream {
         send: SendStream,
         recv: RecvStream,
         handle: Arc<Handle>,
-        place: Option<OwnedSemaphorePermit>,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
         handle.0.stream_opened();
         Self {
             send,
             recv,
             handle,
-            place,
-            begins: false,
+            permit,
+            has_prefix: false,
             has_written: false,
-            is_shut: false,
+            is_shut_down: false,
             is_read: false,
             was_reset: false,
         }
@@ -90,13 +90,13 @@ impl Stream {
     /// An inbound stream.
     pub(crate) fn accepted(send: SendStream, recv: RecvStream, handle: Arc<Handle>) -> Self {
         let mut stream = Self::new(send, recv, handle, None);
-        stream.begins = true;
+        stream.has_prefix = true;
         stream
     }
 
-    fn look_whether_over(&mut self) {
-        if self.is_shut && self.is_read {
-            self.place = None;
+    fn release_permit_if_finished(&mut self) {
+        if self.is_shut_down && self.is_read {
+            self.permit = None;
         }
     }
 
@@ -112,9 +112,9 @@ impl Stream {
         self.handle.0.session.peer
     }
 
-    fn of_read(&mut self, error: ReadError) -> StreamError {
+    fn read_error(&mut self, error: ReadError) -> StreamError {
         match error {
-            ReadError::ConnectionLost(error) => self.handle.0.ended_by(&error).into(),
+            ReadError::ConnectionLost(error) => self.handle.0.on_quic_error(&error).into(),
             _ => {
                 // quinn reports a reset only once.
                 self.was_reset = true;
@@ -133,35 +133,35 @@ impl AsyncRead for Stream {
         if self.was_reset {
             return Poll::Ready(Err(StreamError::Reset.into()));
         }
-        if self.begins {
+        if self.has_prefix {
             let first = ready!(self.recv.poll_read(cx, &mut [0]));
-            first.map_err(|error| self.of_read(error))?;
-            self.begins = false;
+            first.map_err(|error| self.read_error(error))?;
+            self.has_prefix = false;
         }
-        let (before, had_room) = (into.filled().len(), into.remaining() > 0);
+        let (before, has_capacity) = (into.filled().len(), into.remaining() > 0);
         let read = ready!(self.recv.poll_read_buf(cx, into));
-        let at_end = read.is_ok() && had_room && into.filled().len() == before;
+        let at_end = read.is_ok() && has_capacity && into.filled().len() == before;
         if (at_end || read.is_err()) && !self.is_read {
             self.is_read = true;
             if at_end {
-                State::report_read(&self.handle, self.recv.id());
+                ConnectionState::report_read(&self.handle, self.recv.id());
             }
-            self.look_whether_over();
+            self.release_permit_if_finished();
         }
-        Poll::Ready(read.map_err(|error| self.of_read(error).into()))
+        Poll::Ready(read.map_err(|error| self.read_error(error).into()))
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.is_shut {
+        if self.is_shut_down {
             return Poll::Ready(Err(StreamError::ShutDown.into()));
         }
         let written = ready!(Pin::new(&mut self.send).poll_write(cx, bytes));
         self.has_written |= matches!(written, Ok(1..));
         Poll::Ready(written.map_err(|error| {
             match error {
-                WriteError::ConnectionLost(error) => self.handle.0.ended_by(&error).into(),
+                WriteError::ConnectionLost(error) => self.handle.0.on_quic_error(&error).into(),
                 _ => StreamError::Stopped,
             }
             .into()
@@ -176,7 +176,7 @@ impl AsyncWrite for Stream {
     /// Never waits. [`Connection::close`](super::Connection::close) waits until the peer has all data.
     fn poll_shutdown(mut self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &self.handle.0;
-        if self.is_shut {
+        if self.is_shut_down {
             return Poll::Ready(Ok(()));
         }
         if let Some(error) = state.ended().borrow().clone() {
@@ -184,22 +184,22 @@ impl AsyncWrite for Stream {
         }
         // Keeps the connection open until the peer has all data, even if the stream is dropped.
         let handle = self.handle.clone();
-        let delivered = state.delivers(self.send.id(), self.has_written, self.send.stopped());
+        let delivered = state.track_delivery(self.send.id(), self.has_written, self.send.stopped());
         state.session.all.runtime.spawn(async move {
             delivered.await;
             drop(handle);
         });
-        self.is_shut = true;
+        self.is_shut_down = true;
         // An error means that the peer has stopped reading.
         let _ = self.send.finish();
-        self.look_whether_over();
+        self.release_permit_if_finished();
         Poll::Ready(Ok(()))
     }
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        if !self.is_shut {
+        if !self.is_shut_down {
             // An error means that it has ended already. quinn stops the receiving side itself.
             let _ = self.send.reset(code::CANCELLED);
         }

@@ -5,12 +5,12 @@ use std::sync::atomic::AtomicBool;
 use super::*;
 
 /// Forwards packets until it is switched off, like a NAT that loses a mapping or an unplugged cable.
-struct Middle {
+struct Proxy {
     address: SocketAddr,
     mute: Arc<AtomicBool>,
 }
 
-impl Middle {
+impl Proxy {
     async fn before(to: SocketAddr) -> Self {
         Self::losing(to, |_| false).await
     }
@@ -42,9 +42,9 @@ impl Middle {
 
 /// A silent path, on which `lost on the way` was written, stays in use until there is another one, carries nothing from
 /// then on, and is taken again when something comes over it.
-async fn goes_on_until_it_is_heard_of(
+async fn check_failover_and_recovery(
     pair: &Pair,
-    middle: &Middle,
+    proxy: &Proxy,
     ours: &Connection,
     other: &mut (impl tokio::io::AsyncRead + Unpin),
 ) {
@@ -58,7 +58,7 @@ async fn goes_on_until_it_is_heard_of(
     let mut buffer = [0; 15];
     soon(other.read_exact(&mut buffer)).await.unwrap();
     assert_eq!(&buffer, b"lost on the way");
-    middle.mute.store(false, Ordering::Relaxed);
+    proxy.mute.store(false, Ordering::Relaxed);
     eventually("it is heard of, and taken again", || {
         ours.path().borrow().kind == Some(PathKind::Lan)
     })
@@ -68,22 +68,22 @@ async fn goes_on_until_it_is_heard_of(
 #[tokio::test]
 async fn a_suspect_path_is_replaced_by_any_newer_one_until_a_packet_arrives_on_it() {
     let pair = Pair::new();
-    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
-    let direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
+    let direct = pair.path_at(PathKind::Lan, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
     let (mut one, mut other) = opened(&ours, &theirs).await;
-    middle.mute.store(true, Ordering::Relaxed);
+    proxy.mute.store(true, Ordering::Relaxed);
     pair.a.network_changed();
     one.write_all(b"lost on the way").await.unwrap();
-    goes_on_until_it_is_heard_of(&pair, &middle, &ours, &mut other).await;
+    check_failover_and_recovery(&pair, &proxy, &ours, &mut other).await;
     assert!(direct.connection.close_reason().is_none());
 }
 
 #[tokio::test]
 async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
     let pair = Pair::new();
-    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
-    let _direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
+    let _direct = pair.path_at(PathKind::Lan, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
     let (mut one, mut other) = opened(&ours, &theirs).await;
     one.write_all(b"the last word").await.unwrap();
@@ -94,42 +94,42 @@ async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
     soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
     let mut silences = pair.b.peers.sessions.silences();
     silences.borrow_and_update();
-    middle.mute.store(true, Ordering::Relaxed);
+    proxy.mute.store(true, Ordering::Relaxed);
     let muted = tokio::time::Instant::now();
     soon(healthy.wait_for(|healthy| !*healthy)).await.unwrap();
     assert!(silences.has_changed().unwrap(), "the relays are not told");
     // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a second later.
     assert!(muted.elapsed() < Duration::from_secs(6), "{:?}", muted.elapsed());
     // It is believed again as soon as something comes.
-    middle.mute.store(false, Ordering::Relaxed);
+    proxy.mute.store(false, Ordering::Relaxed);
     soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_silent_path_is_suspect_before_quic_closes_it_and_used_again_once_it_recovers() {
     let pair = Pair::new();
-    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
-    let direct = pair.path_at(PathKind::Lan, middle.address).await;
+    let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
+    let direct = pair.path_at(PathKind::Lan, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
     let (mut one, mut other) = opened(&ours, &theirs).await;
     let mut healthy = pair.guard.session().healthy();
     soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
-    middle.mute.store(true, Ordering::Relaxed);
+    proxy.mute.store(true, Ordering::Relaxed);
     one.write_all(b"lost on the way").await.unwrap();
     soon(healthy.wait_for(|healthy| !healthy)).await.unwrap();
     assert!(
         direct.connection.close_reason().is_none(),
         "it is suspect before QUIC closes it"
     );
-    goes_on_until_it_is_heard_of(&pair, &middle, &ours, &mut other).await;
+    check_failover_and_recovery(&pair, &proxy, &ours, &mut other).await;
 }
 
 /// As after an outage of a minute: QUIC has waited twice as long after each try, and would for as long again.
 #[tokio::test]
 async fn both_directions_continue_at_once_after_an_outage() {
     let pair = Pair::new();
-    let middle = Middle::before(pair.b.local().address.sockets()[0]).await;
-    let _path = pair.path_at(PathKind::Lan, middle.address).await;
+    let proxy = Proxy::before(pair.b.local().address.sockets()[0]).await;
+    let _path = pair.path_at(PathKind::Lan, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
     for (writes, reads) in [(&ours, &theirs), (&theirs, &ours)] {
         let (mut one, mut other) = opened(writes, reads).await;
@@ -141,12 +141,12 @@ async fn both_directions_continue_at_once_after_an_outage() {
         });
         let mut first = vec![0; 100_000];
         soon(other.read_exact(&mut first)).await.unwrap();
-        middle.mute.store(true, Ordering::Relaxed);
+        proxy.mute.store(true, Ordering::Relaxed);
         let outage = Duration::from_secs(8);
         tokio::time::sleep(outage).await;
-        middle.mute.store(false, Ordering::Relaxed);
+        proxy.mute.store(false, Ordering::Relaxed);
         let back = tokio::time::Instant::now();
-        let _next = pair.path_at(PathKind::Lan, middle.address).await;
+        let _next = pair.path_at(PathKind::Lan, proxy.address).await;
         // More than had come before the outage.
         let mut rest = vec![0; 8_000_000];
         soon(other.read_exact(&mut rest)).await.unwrap();
@@ -162,11 +162,11 @@ async fn a_connection_moves_if_its_first_path_dies_before_the_handshake_is_confi
     let pair = Pair::new();
     // A short header with the id of a connection that changes its path; the first such packet has HANDSHAKE_DONE.
     let is_after_handshake = |packet: &[u8]| packet[0] & 0x80 == 0 && packet[1] & 0x80 != 0;
-    let middle = Middle::losing(pair.b.local().address.sockets()[0], is_after_handshake).await;
-    let first = pair.path_at(PathKind::Relayed, middle.address).await;
+    let proxy = Proxy::losing(pair.b.local().address.sockets()[0], is_after_handshake).await;
+    let first = pair.path_at(PathKind::Relayed, proxy.address).await;
     let (ours, theirs) = pair.connect().await;
     let _direct = pair.path(PathKind::Lan).await;
-    middle.mute.store(true, Ordering::Relaxed);
+    proxy.mute.store(true, Ordering::Relaxed);
     first.connection.close(code::UNUSED, b"");
 
     let (mut asking, mut answering) = opened(&ours, &theirs).await;
