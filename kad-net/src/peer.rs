@@ -1,20 +1,39 @@
 //! Connections to peers by their id, whatever NATs lie between: reachability (AutoNAT), relays (Circuit Relay v2), hole
 //! punching (DCUtR), and streams that survive a change of path.
 //!
+//! # Terms
+//!
+//! - *Circuit*: a session at a relay, which forwards UDP datagrams between its two ends. To quinn, the other end has a
+//!   *virtual address*.
+//! - *Path*: a QUIC connection to a peer, direct or through a circuit. It carries only control messages, and shows that
+//!   packets to its address arrive.
+//! - *Application connection*: a QUIC connection for one protocol, which sends to the address of the best path and
+//!   migrates when that changes.
+//! - *Session*: all paths and application connections with one peer.
+//!
+//! # How A reaches B behind a NAT
+//!
+//! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at relays
+//!    (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
+//! 2. A starts a search with that record (`connect/dialer.rs`). It dials the addresses (`connect/direct.rs`), and at the
+//!    same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
+//! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
+//! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
+//! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send
+//!    packets to each other at the same time, which opens both NATs (`connect/hole_punch.rs`). A direct handshake
+//!    yields the second path.
+//! 6. The session prefers the direct path (`session/paths.rs`). The application connection migrates to it
+//!    (`virtual_socket.rs`), and the relayed path is closed with its circuit.
+//! 7. If the path falls silent or is lost, A continues at step 2. Streams stall meanwhile, and lose nothing.
+//!
 //! ```text
 //!   connect ─► session ─┐
 //!      │                ├─► sideband, virtual_socket ─► the UDP port of quic
 //!      └─► reachability ┘
 //! ```
 //!
-//! - `reachability`: one task finds out whether others can reach this node, and holds reservations at relays if not.
-//! - `connect`: finds paths to a peer: dials its addresses, connects through its relays, punches holes.
-//! - `session`: the paths to one peer and the application connections over them.
-//! - `sideband`: packets on the UDP port that are not QUIC, and those of connections that change their path.
-//! - `virtual_socket`: the sockets under such connections.
-//! - `krpc_socket`: the UDP port as a socket for BitTorrent's Mainline DHT.
-//!
-//! The DHT transport knows all of this only as an [`Extension`].
+//! All packets share the UDP port of the DHT transport, where `sideband` separates them. The transport knows this module
+//! only as an [`Extension`].
 
 mod congestion;
 pub(crate) mod connect;
@@ -24,7 +43,6 @@ pub(crate) mod reachability;
 pub(crate) mod session;
 pub(crate) mod sideband;
 mod virtual_socket;
-mod waiting;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -33,17 +51,19 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use kad_core::{Instant, Keypair};
 use quinn::udp::RecvMeta;
-use quinn::{AsyncUdpSocket, Endpoint};
+use quinn::{AsyncUdpSocket, ClientConfig, Endpoint};
 use tokio::sync::mpsc;
+use tokio::time::Sleep;
 
 use self::connect::Connector;
-use self::endpoint::PeerSetup;
-use self::reachability::service::{Service, Start, seed};
+
+use self::reachability::circuits::CircuitTable;
+use self::reachability::service::Service;
 use self::reachability::{Reach, ReachConfig};
 use self::session::PeerSessions;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
-use self::virtual_socket::{EndpointFactory, VirtualSocket};
+use self::virtual_socket::EndpointFactory;
 use crate::mutex::Mutex;
 use crate::nat::relay::RelayStats;
 use crate::quic::address::is_virtual;
@@ -62,14 +82,15 @@ pub(crate) const MAX_NAT_REQUESTS: usize = 256;
 /// What all tasks for connections by id share.
 pub(crate) struct PeerNetwork {
     pub(crate) transport: Arc<TransportState>,
-    pub(crate) setup: PeerSetup,
+    path_config: ClientConfig,
     pub(crate) sideband: Arc<Sideband>,
     pub(crate) reach: Reach,
+    circuits: CircuitTable,
     pub(crate) sessions: Arc<PeerSessions>,
     pub(crate) connector: Connector,
     /// Limits the paths that peers opened.
-    pub(crate) paths: Arc<FairSemaphore>,
-    /// See [`VirtualSocket::endpoint`] and [`EndpointFactory::relayed`]; empty once the transport is closed.
+    inbound_paths: Arc<FairSemaphore>,
+    /// [`EndpointFactory::server`] and [`EndpointFactory::relayed`]; empty once the transport is closed.
     endpoints: Mutex<Vec<Endpoint>>,
 }
 
@@ -84,37 +105,35 @@ impl PeerNetwork {
         requests: mpsc::Receiver<Request>,
         alive: &TaskToken,
     ) -> io::Result<Arc<Self>> {
-        let (sideband, setup) = (&hooks.sideband, PeerSetup::new(&transport.setup));
-        let endpoint = VirtualSocket::endpoint(&transport.setup, &setup, sideband.clone())?;
-        let factory = EndpointFactory::new(&transport.setup, &setup, sideband.clone());
+        let path_config = endpoint::path_client_config(&transport.setup);
+        let factory = EndpointFactory::new(&transport.setup, path_config.clone(), hooks.sideband.clone());
+        let server = factory.server(endpoint::server_config(&transport.setup))?;
         let relayed = factory.relayed()?;
-        let (local, limits) = (transport.local, &transport.limits);
-        let network = Arc::new(Self {
-            sessions: PeerSessions::new(local, limits, transport.tasks.token(), factory),
-            paths: FairSemaphore::new(limits.connections),
+        let (circuits, closed_circuits) = CircuitTable::new();
+        let network = Arc::new_cyclic(|network| Self {
+            sessions: PeerSessions::new(transport, factory, connect::candidates_handler(network.clone())),
+            inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
-            setup,
-            sideband: sideband.clone(),
+            path_config,
+            sideband: hooks.sideband.clone(),
             reach: Reach::new(config.first_role()),
+            circuits,
             connector: Connector::new(&config),
-            endpoints: Mutex::new(vec![endpoint.clone(), relayed]),
+            endpoints: Mutex::new(vec![server.clone(), relayed]),
         });
         // Each transport has hooks of its own.
         let _ = hooks.network.set(Arc::downgrade(&network));
-        tokio::spawn(accept::listen(transport.clone(), endpoint, alive.clone()));
-        connect::begin(&network, &config);
-        let driver = Service::new(Start {
-            network: network.clone(),
-            alive: alive.clone(),
+        tokio::spawn(accept::listen(transport.clone(), server, alive.clone()));
+        let service = Service::new(
+            network.clone(),
             config,
+            keypair,
             bound,
             requests,
-            seed: seed(keypair),
-        });
-        // The first one always gets its channels.
-        if let Some(driver) = driver {
-            tokio::spawn(driver.run());
-        }
+            closed_circuits,
+            alive.clone(),
+        );
+        tokio::spawn(service.run());
         Ok(network)
     }
 
@@ -122,9 +141,8 @@ impl PeerNetwork {
         self.transport.clock.now()
     }
 
-    /// An instant of [`now`](Self::now) for a timer.
-    pub(crate) fn at(&self, instant: Instant) -> tokio::time::Instant {
-        self.transport.clock.at(instant)
+    fn sleep_until(&self, instant: Instant) -> Sleep {
+        tokio::time::sleep_until(self.transport.clock.at(instant))
     }
 
     /// The endpoint that dials virtual addresses.
@@ -184,7 +202,7 @@ impl Extension for Hooks {
     }
 
     fn transmitting(&self, to: IpAddr) {
-        // A dialled host or a proven address is noted in `contacting`: an answer to a forged address proves nothing.
+        // Only `contacting` adds hosts, as an answer to a forged address proves nothing.
         self.sideband.refresh_contacted(to);
     }
 
@@ -194,10 +212,11 @@ impl Extension for Hooks {
 
     fn handshake_started(&self, from: SocketAddr) -> bool {
         let is_unsolicited = !self.sideband.has_contacted(from.ip());
-        self.sideband.report_handshake(from);
+        self.sideband.punches.on_handshake(from);
         is_unsolicited
     }
 
+    /// Dispatches an inbound connection: an application connection, a path, or one for DHT requests.
     fn connected(&self, inbound: InboundConnection) -> Option<quinn::Connection> {
         let network = self.network()?;
         let InboundConnection {
@@ -236,7 +255,7 @@ impl Extension for Hooks {
 
     fn dialled(&self, host: IpAddr) {
         if let Some(network) = self.network() {
-            network.reach.on_dialled(host);
+            network.reach.on_dialled(host, network.connector.scope());
         }
     }
 

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
-/// Builds one controller for each path. The number counts the paths of a connection.
+/// Builds one controller for each path. The number counts the migrations of a connection.
 pub(crate) struct PerPathFactory(pub(crate) Arc<AtomicU64>);
 
 impl ControllerFactory for PerPathFactory {
@@ -35,7 +35,7 @@ struct PerPathCubic {
     path_counter: Arc<AtomicU64>,
     /// Unacknowledged bytes.
     in_flight: u64,
-    /// Those of earlier paths, until the first acknowledgement on this one.
+    /// The part of them that was sent on earlier paths, until the first acknowledgement on this one.
     in_flight_on_old_paths: u64,
     mtu: u16,
 }
@@ -67,7 +67,7 @@ impl Controller for PerPathCubic {
     ) {
         self.restart_on_new_path(now);
         if sent >= self.started {
-            // QUIC takes older packets for lost now.
+            // QUIC now declares older packets lost.
             self.in_flight_on_old_paths = 0;
             self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
         }
@@ -105,12 +105,8 @@ impl Controller for PerPathCubic {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             cubic: self.cubic.clone_box(),
-            started: self.started,
-            path: self.path,
             path_counter: self.path_counter.clone(),
-            in_flight: self.in_flight,
-            in_flight_on_old_paths: self.in_flight_on_old_paths,
-            mtu: self.mtu,
+            ..*self
         })
     }
 

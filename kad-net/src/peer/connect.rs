@@ -18,7 +18,7 @@
 //! one host.
 
 mod candidates;
-mod circuit;
+
 mod dialer;
 mod direct;
 mod error;
@@ -29,20 +29,19 @@ mod relays;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use kad_core::{Instant, NodeId};
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use self::dialer::update;
 
-use self::circuit::Circuits;
 use self::dialer::Search;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
 use super::PeerNetwork;
 use super::reachability::ReachConfig;
-use super::reachability::circuits::RelayNotification;
+use super::session::accept::ReachHandler;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
@@ -53,7 +52,7 @@ use crate::quic::address::{QuicAddress, canonical};
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
-/// Concurrent requests of peers about candidates. Full: refused as busy.
+/// Concurrent candidate exchanges that peers have started. Full: refused as busy.
 const MAX_EXCHANGES: usize = 64;
 
 /// Addresses of a peer from third parties. Its own record could name any address in the reader's network.
@@ -73,16 +72,13 @@ pub(crate) struct Connector {
     public: AtomicBool,
     /// The search for each peer, at most one for each session.
     searches: Mutex<HashMap<NodeId, Arc<Search>>>,
-    circuits: Arc<Circuits>,
+
     dials: Mutex<TargetLimiter>,
     attempts: Mutex<TargetLimiter>,
     punch_backoff: Mutex<PunchBackoff>,
     exchanges: Arc<Semaphore>,
     /// Counts changes of the local network.
     changes: watch::Sender<u64>,
-    /// The NAT mapping behaviour in tests.
-    #[cfg(test)]
-    class: Mutex<Option<crate::nat::observation::NatClass>>,
 }
 
 impl Connector {
@@ -90,14 +86,12 @@ impl Connector {
         Self {
             public: AtomicBool::new(config.scope == Scope::Global),
             searches: Mutex::default(),
-            circuits: Arc::default(),
+
             dials: Mutex::new(dial_limiter()),
             attempts: Mutex::new(attempt_limiter()),
             punch_backoff: Mutex::default(),
             exchanges: Arc::new(Semaphore::new(MAX_EXCHANGES)),
             changes: watch::Sender::new(0),
-            #[cfg(test)]
-            class: Mutex::default(),
         }
     }
 
@@ -114,7 +108,7 @@ impl Connector {
         self.public.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a host that another node named may be dialled now; if so, it counts.
+    /// Whether a host that another node named may be dialled now. If so, the dial counts against the rate limits.
     pub(crate) fn may_dial(&self, now: Instant, to: IpAddr) -> bool {
         let scope = self.scope();
         // Private networks need no protection.
@@ -127,49 +121,26 @@ impl Connector {
     }
 }
 
-/// Handles notifications of relays and requests of peers, until the transport closes.
-pub(crate) fn begin(network: &Arc<PeerNetwork>, config: &ReachConfig) {
-    let weak = Arc::downgrade(network);
-    let on_reach = move |asked| {
-        if let Some(network) = weak.upgrade() {
-            relayed::asked(&network, asked);
+/// Answers the candidate exchanges of peers, as long as the network exists.
+pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> ReachHandler {
+    Box::new(move |stream| {
+        if let Some(network) = network.upgrade() {
+            relayed::on_candidates_request(&network, stream);
         }
-    };
-    // This is the only handler.
-    let _ = network.sessions.on_reach.set(Box::new(on_reach));
-    if config.is_unattended() {
-        return;
-    }
-    let Some(mut arrivals) = network.reach.arrivals() else {
-        return;
-    };
-    let weak = Arc::downgrade(network);
-    tokio::spawn(async move {
-        while let Some(arrival) = arrivals.recv().await {
-            let Some(network) = weak.upgrade() else { break };
-            match arrival {
-                RelayNotification::Session(opened) => relayed::arrived(&network, opened),
-                RelayNotification::Go { relay, session, wait } => {
-                    network.connector.circuits.go(relay, session, wait);
-                }
-            }
-        }
-    });
+    })
 }
 
-/// A path that a peer has opened from this address.
+/// Describes a path that a peer has opened from this address.
 pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> PathInfo {
-    if let Some(circuit) = network.connector.circuits.of(from) {
-        return circuit.path(network, false);
-    }
-    PathInfo {
+    match network.circuits.get(from) {
+        Some(circuit) => relayed::path_info(&circuit, false),
         // The worst direct kind until the peer reports its own, so that no stream moves to it and back.
-        kind: PathKind::Punched,
-        relay: None,
-        remote: canonical(from),
-        dialled: false,
-        why: "punched through; the peer dialled".into(),
-        resources: None,
+        None => PathInfo::direct(
+            PathKind::Punched,
+            canonical(from),
+            false,
+            "punched through; the peer dialled",
+        ),
     }
 }
 
@@ -184,7 +155,7 @@ pub(crate) async fn connect(
     let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
     let connection = guard.session().new_connection(protocol)?;
-    let mut pending = dialer::begin(network, to, peer_record, hints)?;
+    let mut pending = dialer::start(network, to, peer_record, hints)?;
     tokio::select! {
         biased;
         opened = guard.session().open(&connection) => opened.map(|()| connection),

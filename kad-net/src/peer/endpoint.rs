@@ -1,7 +1,4 @@
-//! How quinn is set up for connections by id.
-//!
-//! Each peer has one or more paths, which are QUIC connections of their own, and one QUIC connection for each
-//! application protocol, whose packets take the best path.
+//! The quinn configurations of paths and application connections.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,24 +13,20 @@ use crate::quic::endpoint::{
     CONNECTION_WINDOW, CRYPTO_BUFFER, DATAGRAM_BUFFER, INITIAL_RTT, RandomIds, SEND_WINDOW, Setup,
 };
 
-/// The configurations of connections by id.
-pub(crate) struct PeerSetup {
-    /// For paths. Connections that change their path have a transport configuration of their own.
-    pub(crate) path: ClientConfig,
-    /// For both types of inbound connections.
-    pub(crate) server: ServerConfig,
+/// Dials paths. Application connections replace its transport configuration.
+pub(crate) fn path_client_config(setup: &Setup) -> ClientConfig {
+    let mut config = ClientConfig::new(setup.application_tls.clone());
+    config.transport_config(Arc::new(path_transport()));
+    config.token_store(Arc::new(NoneTokenStore));
+    config.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(SERVER_ENDPOINT)).first()));
+    config
 }
 
-impl PeerSetup {
-    pub(crate) fn new(setup: &Setup) -> Self {
-        let mut path = ClientConfig::new(setup.application_tls.clone());
-        path.transport_config(Arc::new(path_transport()));
-        path.token_store(Arc::new(NoneTokenStore));
-        path.initial_dst_cid_provider(Arc::new(|| RandomIds::new(Some(SERVER_ENDPOINT)).first()));
-        let mut server = setup.server.clone();
-        server.transport_config(Arc::new(application_transport(Arc::default())));
-        Self { path, server }
-    }
+/// Accepts both paths and application connections.
+pub(crate) fn server_config(setup: &Setup) -> ServerConfig {
+    let mut config = setup.server.clone();
+    config.transport_config(Arc::new(application_transport(Arc::default())));
+    config
 }
 
 /// The QUIC configuration of paths at the dialling end.
@@ -55,8 +48,8 @@ fn path_transport() -> TransportConfig {
     config
 }
 
-/// The configuration of connections that change their path. `paths` counts their paths.
-pub(crate) fn application_transport(paths: Arc<AtomicU64>) -> TransportConfig {
+/// The configuration of an application connection. `path_counter` counts its migrations.
+pub(crate) fn application_transport(path_counter: Arc<AtomicU64>) -> TransportConfig {
     let mut config = path_transport();
     config
         .max_concurrent_bidi_streams(APPLICATION_STREAMS.into())
@@ -66,7 +59,7 @@ pub(crate) fn application_transport(paths: Arc<AtomicU64>) -> TransportConfig {
         .send_window(APPLICATION_SEND_WINDOW)
         .max_idle_timeout(Some(VarInt::from_u32(APPLICATION_IDLE_TIMEOUT_MS).into()))
         .keep_alive_interval(Some(APPLICATION_KEEP_ALIVE))
-        .congestion_controller_factory(Arc::new(PerPathFactory(paths)));
+        .congestion_controller_factory(Arc::new(PerPathFactory(path_counter)));
     config
 }
 
@@ -86,9 +79,8 @@ const APPLICATION_STREAMS: u32 = 80;
 /// Unacknowledged bytes kept for one peer.
 const APPLICATION_SEND_WINDOW: u64 = 2 * 1024 * 1024;
 
-/// Idle timeout in milliseconds of connections that change their path. The session ends them earlier if they have no
-/// path.
+/// Idle timeout of application connections in milliseconds. The session ends them earlier if they have no path.
 const APPLICATION_IDLE_TIMEOUT_MS: u32 = 180_000;
 
-/// Keep-alive interval of such connections. The path has keep-alives of its own.
+/// Keep-alive interval of application connections. The path has keep-alives of its own.
 const APPLICATION_KEEP_ALIVE: Duration = Duration::from_secs(30);

@@ -1,18 +1,16 @@
 //! Reachability of this node (AutoNAT) and relaying (Circuit Relay v2).
 //!
 //! ```text
-//!   probes, inbound connections ◄── sideband        NAT requests ◄── peers
-//!                    │                                   │
-//!                    └────────────►  service  ◄──────────┘──► answers
-//!                                     │  │
-//!                   standing ◄────────┘  └──► requests to peers, over pooled connections
+//!   probes, inbound connections ──► service ◄──► NAT requests and answers, over pooled connections
+//!                                      │
+//!                                      └──► NetworkReport ──► the peer record
 //! ```
 //!
-//! One task drives the [`Agent`](crate::nat::agent::Agent), which makes all decisions (`service.rs`). `circuits.rs` has
-//! the ends of relayed circuits.
+//! One task, the `service`, drives the [`Agent`](crate::nat::agent::Agent), which makes all decisions. [`Reach`] is the
+//! handle of that task.
 
 pub(crate) mod circuits;
-pub(crate) mod client;
+mod client;
 mod config;
 mod report;
 pub(crate) mod service;
@@ -20,12 +18,11 @@ pub(crate) mod service;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 
 pub use self::config::ReachConfig;
 pub use self::report::NetworkReport;
 
-use self::circuits::{RelayNotification, Sessions};
 use crate::mutex::Mutex;
 use crate::nat::agent::LocalNetwork;
 use crate::nat::reachability::Role;
@@ -40,13 +37,10 @@ pub struct Reach {
     local_network: Mutex<LocalNetwork>,
     /// Wakes the service after a change of addresses or connections.
     wakeup: Notify,
-    /// Whether newly dialled nodes are asked at once.
+    /// Whether each newly dialled node is queried at once.
     is_eager: AtomicBool,
-    /// Whether this node is in a private network, as far as it knows.
-    is_private: AtomicBool,
     /// Set by `presume_reachable`, until the service has seen it.
     presumes_reachable: AtomicBool,
-    sessions: Sessions,
 }
 
 impl Reach {
@@ -56,10 +50,7 @@ impl Reach {
             local_network: Mutex::default(),
             wakeup: Notify::new(),
             is_eager: AtomicBool::new(false),
-            // Until the service knows more.
-            is_private: AtomicBool::new(true),
             presumes_reachable: AtomicBool::new(false),
-            sessions: Sessions::new(),
         }
     }
 
@@ -98,33 +89,24 @@ impl Reach {
         self.wakeup.notify_one();
     }
 
-    /// This node has dialled a host.
-    pub(crate) fn on_dialled(&self, host: IpAddr) {
-        let leaves = self.is_private.load(Ordering::Relaxed) && Scope::Global.admits_host(host);
-        if leaves || self.is_eager.load(Ordering::Relaxed) {
+    /// This node, whose addresses have this scope, has dialled a host.
+    pub(crate) fn on_dialled(&self, host: IpAddr, scope: Scope) {
+        let leaves_private_network = scope == Scope::Any && Scope::Global.admits_host(host);
+        if leaves_private_network || self.is_eager.load(Ordering::Relaxed) {
             self.wakeup.notify_one();
         }
-    }
-
-    /// Notifications of relays. Only the first call returns them.
-    pub(crate) fn arrivals(&self) -> Option<mpsc::Receiver<RelayNotification>> {
-        self.sessions.arrivals()
     }
 
     fn update(&self, update: impl FnOnce(&mut LocalNetwork)) {
         update(&mut self.local_network.lock());
         self.wakeup.notify_one();
     }
-
-    fn local_network(&self) -> LocalNetwork {
-        self.local_network.lock().clone()
-    }
 }
 
 impl std::fmt::Debug for Reach {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Reach")
-            .field("standing", &*self.network_report.borrow())
+            .field("network_report", &*self.network_report.borrow())
             .finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@
 //!                      └─ maintain: one task with all timers
 //! ```
 //!
-//! Each path is a QUIC connection of its own, which either end has dialled. `peer/connect` adds paths
+//! Each path is a QUIC connection of its own, which either end has dialled. `connect` adds paths
 //! ([`PeerSession::add_path`]); they are removed when they die or a better one is in use. Connections follow the best
 //! path ([`PeerSession::best`]).
 //!
@@ -31,20 +31,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kad_core::{NodeId, Source};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use self::connection::{ConnectError, Connection, ConnectionError, ConnectionState, Protocol};
 use self::header::{Answer, ConnectionId, Header};
 use self::path::{PathInfo, PathReport};
+use self::windows::Windows;
+use crate::mutex::Mutex;
 use crate::quic::error::code;
 
 pub(crate) use self::all::PeerSessions;
 pub(crate) use self::paths::Path;
 pub(crate) use self::windows::Window;
-
-use self::windows::Windows;
-use crate::mutex::Mutex;
 
 /// Connections with one peer, inbound ones included. Full: a further one is refused.
 pub(crate) const MAX_CONNECTIONS: usize = 32;
@@ -72,12 +72,12 @@ pub(crate) struct PeerSession {
     healthy: watch::Sender<bool>,
     /// The flow-control windows of its connections.
     pub(crate) windows: Windows,
-    /// The peer has asked for a connection.
+    /// The peer has requested a connection.
     connection_added: Notify,
-    /// Wakes the maintenance task.
     wakeup: Notify,
 }
 
+#[derive(Default)]
 struct Inner {
     paths: Vec<Arc<Path>>,
     /// Paths so far; the number of the next one.
@@ -103,7 +103,7 @@ impl SessionGuard {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.0.inner.lock().guards -= 1;
-        self.0.wakeup.notify_one();
+        self.0.wake();
     }
 }
 
@@ -114,15 +114,7 @@ impl PeerSession {
             inbound: source.map(|source| (source, Instant::now())),
             windows: all.windows.for_new_peer(),
             all,
-            inner: Mutex::new(Inner {
-                paths: Vec::new(),
-                path_counter: 0,
-                connections: HashMap::new(),
-                guards: 0,
-                pathless_since: None,
-                unused_since: None,
-                ended: false,
-            }),
+            inner: Mutex::default(),
             best: watch::Sender::new(None),
             report: watch::Sender::new(PathReport::without_path("no path yet: looking for one", 0)),
             needs_path: watch::Sender::new(false),
@@ -169,13 +161,13 @@ impl PeerSession {
 
     /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
     /// closed.
-    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, path: PathInfo) -> bool {
+    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, info: PathInfo) -> bool {
         let Some(alive) = self.all.token() else {
             connection.close(code::SHUTDOWN, b"");
             return false;
         };
-        let dialled = path.dialled;
-        let live = {
+        let dialled = info.dialled;
+        let path = {
             let mut inner = self.inner.lock();
             inner.remove_closed_paths();
             let full =
@@ -186,21 +178,21 @@ impl PeerSession {
                 return false;
             }
             inner.path_counter += 1;
-            let live = Arc::new(Path::new(connection, path, inner.path_counter));
-            inner.paths.push(live.clone());
-            live
+            let path = Arc::new(Path::new(connection, info, inner.path_counter));
+            inner.paths.push(path.clone());
+            path
         };
         if dialled {
-            tokio::spawn(accept::report_kind(live.clone(), alive.clone()));
+            tokio::spawn(accept::report_kind(path.clone(), alive.clone()));
         }
-        tokio::spawn(accept::serve(self.clone(), live, alive));
-        self.wakeup.notify_one();
+        tokio::spawn(accept::serve(self.clone(), path, alive));
+        self.wake();
         // The caller may use it at once.
         self.select_path();
         true
     }
 
-    /// A path died or became unused.
+    /// Wakes the maintenance task.
     pub(crate) fn wake(&self) {
         self.wakeup.notify_one();
     }
@@ -222,7 +214,8 @@ impl PeerSession {
         Ok(Connection::new(state))
     }
 
-    /// Opens it over the best path, or the first one found within `QuicLimits::path_timeout`.
+    /// Requests a new connection from the peer over the best path, or the first one found within
+    /// `QuicLimits::path_timeout`.
     ///
     /// # Errors
     /// The refusal of the peer. The connection is removed then.
@@ -233,18 +226,18 @@ impl PeerSession {
             protocol: protocol.clone(),
         };
         let mut best = self.best();
-        let mut ended = state.ended();
-        let deadline = self.all.stream_deadline;
+
+        let deadline = self.all.limits.stream_deadline;
         let alive = self.all.token().ok_or(ConnectError::Closed)?;
         // Its handshake runs at the same time.
         tokio::spawn(state.clone().run(alive, None));
         loop {
             let path = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::from_end(error)),
+                error = state.closed() => return Err(ConnectError::from_end(error)),
                 path = wait_for_path(&mut best) => path,
             };
             let answer = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::from_end(error)),
+                error = state.closed() => return Err(ConnectError::from_end(error)),
                 // Repeated over the better path; the id shows that it is the same connection.
                 () = wait_for_other_path(&mut best, &path) => continue,
                 answer = tokio::time::timeout(deadline, accept::ask(&path, &header)) => answer,
@@ -257,7 +250,7 @@ impl PeerSession {
                 // The peer may have accepted it, and has to learn that it is closed.
                 self.close_connection(state, ConnectionError::ClosedHere);
                 return Err(ConnectError::Unreachable {
-                    reason: "the peer did not answer when it was asked for a connection".to_owned(),
+                    reason: "the peer did not answer the request for a connection".to_owned(),
                 });
             };
             let error = match answer {
@@ -274,13 +267,13 @@ impl PeerSession {
                 Ok(Some(Answer::NotListening)) => ConnectError::NotListening { protocol },
                 Ok(Some(Answer::Busy)) => ConnectError::Busy,
                 Ok(None) => ConnectError::Unreachable {
-                    reason: "the peer does not understand what it was asked".to_owned(),
+                    reason: "the peer does not understand the request for a connection".to_owned(),
                 },
                 Err(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::BUSY => {
                     ConnectError::Busy
                 }
                 Err(_) => {
-                    self.wakeup.notify_one();
+                    self.wake();
                     wait_for_other_path(&mut best, &path).await;
                     continue;
                 }
@@ -295,13 +288,11 @@ impl PeerSession {
         self.inner.lock().connections.get(id).cloned()
     }
 
-    /// The same, as soon as the peer has requested it.
+    /// Waits until the peer has requested the connection with this id.
     pub(crate) async fn wait_for_connection(&self, id: &ConnectionId) -> Arc<ConnectionState> {
         loop {
+            // Created first, so that no notification is missed.
             let connection_added = self.connection_added.notified();
-            tokio::pin!(connection_added);
-            // Enabled first, so that no notification is missed.
-            connection_added.as_mut().enable();
             if let Some(state) = self.connection(id) {
                 return state;
             }
@@ -312,7 +303,7 @@ impl PeerSession {
     /// A peer requests a connection.
     pub(crate) fn on_connect_request(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
         if let Some(state) = self.connection(&id) {
-            // Repeated over another path.
+            // The request is repeated over another path.
             return if !state.dialled && state.protocol == protocol {
                 Answer::Accepted
             } else {
@@ -322,40 +313,35 @@ impl PeerSession {
         let Some(listener) = self.all.listener(&protocol) else {
             return Answer::NotListening;
         };
-        let is_closed = listener.is_closed();
-        let Ok(permit) = listener.try_reserve_owned() else {
-            return if is_closed {
-                Answer::NotListening
-            } else {
-                Answer::Busy
-            };
+        let permit = match listener.try_reserve_owned() {
+            Ok(permit) => permit,
+            Err(TrySendError::Closed(_)) => return Answer::NotListening,
+            Err(TrySendError::Full(_)) => return Answer::Busy,
         };
         let Some(alive) = self.all.token() else {
             return Answer::Busy;
         };
-        match self.insert_connection(id, protocol, false) {
-            Ok(state) => {
-                tokio::spawn(state.run(alive, Some(permit)));
-                self.connection_added.notify_waiters();
-                Answer::Accepted
-            }
-            Err(_) => Answer::Busy,
-        }
+        let Ok(state) = self.insert_connection(id, protocol, false) else {
+            return Answer::Busy;
+        };
+        tokio::spawn(state.run(alive, Some(permit)));
+        self.connection_added.notify_waiters();
+        Answer::Accepted
     }
 
     /// Ends and removes a connection.
     pub(crate) fn close_connection(&self, state: &Arc<ConnectionState>, error: ConnectionError) {
         state.end(error);
         let mut inner = self.inner.lock();
-        let Some(known) = inner.connections.get(&state.id) else {
-            return;
-        };
-        if !Arc::ptr_eq(known, state) {
-            return;
+        if inner
+            .connections
+            .get(&state.id)
+            .is_some_and(|known| Arc::ptr_eq(known, state))
+        {
+            inner.connections.remove(&state.id);
+            drop(inner);
+            self.wake();
         }
-        inner.connections.remove(&state.id);
-        drop(inner);
-        self.wakeup.notify_one();
     }
 
     /// The peer's node has shut down, so no other path leads to its connections.
@@ -402,14 +388,6 @@ pub(crate) async fn wait_for_other_path(best: &mut Best, than: &Path) {
     let other = |path: &Option<Arc<Path>>| path.as_ref().is_none_or(|path| path.number != than.number);
     if best.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-/// Waits for the end of a connection. Returns the reason.
-pub(crate) async fn ended_with(ended: &mut watch::Receiver<Option<ConnectionError>>) -> ConnectionError {
-    match ended.wait_for(Option::is_some).await.map(|error| error.clone()) {
-        Ok(Some(error)) => error,
-        _ => ConnectionError::TransportClosed,
     }
 }
 

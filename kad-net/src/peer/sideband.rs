@@ -1,5 +1,5 @@
 //! Packets that share the UDP port with the DHT transport: hole punching, relayed datagrams, reachability probes, and
-//! QUIC packets of connections that change their path.
+//! QUIC packets of paths and application connections.
 //!
 //! ```text
 //!   UDP ─► DemuxSocket ─► received ─┬─ QUIC, by its connection id ─► an inbox, or the DHT transport
@@ -9,9 +9,9 @@
 //!                                   └─ KRPC ──► a client of the Mainline DHT, if there is one
 //! ```
 //!
-//! RELAY, PUNCH and PROBE have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000, section 17.2) and which these
-//! endpoints do not grease. A RELAY packet causes at most one other packet, and the others none. No packet creates
-//! state; unexpected ones are counted and dropped.
+//! RELAY, PUNCH and PROBE have the *fixed bit* clear, which is set in every QUIC packet (RFC 9000, section 17.2) and
+//! which these endpoints do not grease. A RELAY packet causes at most one other packet, and the others none. No packet
+//! creates state; unexpected ones are counted and dropped.
 //!
 //! All packets of the node pass here, so it also records the hosts that were contacted: a packet from such a host does
 //! not prove that the node is reachable.
@@ -40,7 +40,7 @@ use self::inboxes::Inboxes;
 use self::krpc::{MAX_KRPC_QUEUED, is_krpc};
 use self::packet::{FIXED_BIT, MAX_PACKET};
 use self::punches::PunchTable;
-use self::routes::{Route, RouteTable};
+use self::routes::RouteTable;
 use crate::mutex::Mutex;
 use crate::nat::contacted::Contacted;
 use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId, Verdict};
@@ -78,12 +78,12 @@ pub(crate) struct Sideband {
     sockets: [OnceLock<Weak<SendNow>>; 2],
     /// The same sockets for QUIC packets.
     quic_sockets: [OnceLock<Weak<dyn AsyncUdpSocket>>; 2],
-    inboxes: Inboxes,
+    pub(crate) inboxes: Inboxes,
     /// Hosts that this node has dialled, or that have proven their address.
     contacted: Mutex<Contacted>,
     relay: OnceLock<Mutex<Relay>>,
-    routes: Arc<RouteTable>,
-    punches: Arc<PunchTable>,
+    pub(crate) routes: Arc<RouteTable>,
+    pub(crate) punches: Arc<PunchTable>,
     probe_sender: mpsc::Sender<ReceivedProbe>,
     probes: Mutex<Option<mpsc::Receiver<ReceivedProbe>>>,
     connection_sender: mpsc::Sender<AcceptedConnection>,
@@ -99,7 +99,7 @@ impl Sideband {
         let (connection_sender, connections) = mpsc::channel(MAX_PROBES);
         Self {
             routes: Arc::default(),
-            punches: Arc::new(PunchTable::default()),
+            punches: Arc::default(),
             inboxes: Inboxes::new(counters.clone()),
             counters,
             clock,
@@ -121,10 +121,6 @@ impl Sideband {
         self.clock.now()
     }
 
-    pub(crate) const fn routes(&self) -> &Arc<RouteTable> {
-        &self.routes
-    }
-
     /// The transport has opened a socket. The first one of each address family is used. `quic` sends batches.
     pub(crate) fn socket_opened(&self, send_now: &Arc<SendNow>, quic: &Arc<dyn AsyncUdpSocket>) {
         if let Ok(local) = quic.local_addr() {
@@ -134,10 +130,11 @@ impl Sideband {
         }
     }
 
-    /// Takes what is not for the DHT transport out of a received batch. Returns the bytes that remain.
+    /// Removes the datagrams that are not for the DHT transport from a received batch. Returns the bytes that remain.
     pub(crate) fn received(&self, batch: &mut [u8], meta: &RecvMeta) -> usize {
         let from = meta.addr;
-        if !self.accepts(from) {
+        #[cfg(test)]
+        if !self.test_nat.accepts(from, self.has_contacted(from.ip())) {
             self.counters.count(Count::Stray);
             return 0;
         }
@@ -159,19 +156,19 @@ impl Sideband {
         })
     }
 
-    /// The socket for QUIC packets to this address.
-    pub(crate) fn socket_for(&self, ip: IpAddr) -> Option<Arc<dyn AsyncUdpSocket>> {
-        self.quic_sockets[usize::from(ip.is_ipv6())]
-            .get()
-            .and_then(Weak::upgrade)
+    /// The socket for QUIC packets in one address family.
+    pub(crate) fn quic_socket(&self, is_ipv6: bool) -> Option<Arc<dyn AsyncUdpSocket>> {
+        self.quic_sockets[usize::from(is_ipv6)].get()?.upgrade()
     }
 
-    /// Received packets of connections that change their path.
-    pub(crate) const fn inboxes(&self) -> &Inboxes {
-        &self.inboxes
+    /// The sockets for QUIC packets, IPv4 first.
+    pub(crate) fn quic_sockets(&self) -> impl Iterator<Item = Arc<dyn AsyncUdpSocket>> {
+        self.quic_sockets
+            .iter()
+            .filter_map(|socket| socket.get()?.upgrade())
     }
 
-    /// Sends packets of such a connection, directly or through a relay.
+    /// Sends the packets of a virtual socket, directly or through a relay.
     pub(crate) fn send_quic(&self, to: SocketAddr, transmit: &Transmit<'_>) -> std::io::Result<()> {
         if is_virtual(to.ip()) {
             let size = transmit.segment_size.unwrap_or(transmit.contents.len());
@@ -182,12 +179,10 @@ impl Sideband {
         }
         let transmit = Transmit {
             destination: to,
-            ecn: transmit.ecn,
-            contents: transmit.contents,
-            segment_size: transmit.segment_size,
             src_ip: None,
+            ..*transmit
         };
-        match self.socket_for(to.ip()) {
+        match self.quic_socket(to.is_ipv6()) {
             Some(socket) => socket.try_send(&transmit),
             None => Ok(()),
         }
@@ -203,7 +198,7 @@ impl Sideband {
         self.relay.get()
     }
 
-    /// Sends one packet, and drops it if that is not possible now. Marks the host as contacted.
+    /// Encodes a packet and [transmits](Self::transmit) it.
     pub(crate) fn send(&self, to: SocketAddr, packet: Packet<'_>) {
         let mut bytes = [0; MAX_PACKET];
         if let Some(size) = packet.write(&mut bytes) {
@@ -219,18 +214,6 @@ impl Sideband {
         self.contacted.lock().contains(now, host)
     }
 
-    /// Whether a packet from there is accepted.
-    #[cfg(not(test))]
-    pub(crate) const fn accepts(&self, _: SocketAddr) -> bool {
-        true
-    }
-
-    /// Whether a packet from there is accepted; tests simulate NATs here.
-    #[cfg(test)]
-    pub(crate) fn accepts(&self, from: SocketAddr) -> bool {
-        self.test_nat.accepts(from, self.has_contacted(from.ip()))
-    }
-
     /// This node contacts a host, or a peer has proven its address there.
     pub(crate) fn mark_contacted(&self, host: IpAddr) {
         let now = self.now();
@@ -241,24 +224,6 @@ impl Sideband {
     pub(crate) fn refresh_contacted(&self, host: IpAddr) {
         let now = self.now();
         self.contacted.lock().note_again(now, host);
-    }
-
-    /// Creates a route through a circuit at a relay: packets to the virtual address [`Route::virtual_address`] go through the
-    /// relay, and those from the other end arrive from that address. It ends when dropped. `None` if there are too
-    /// many, or one for this circuit exists.
-    pub(crate) fn route(&self, relay: SocketAddr, session: SessionId) -> Option<Route> {
-        RouteTable::route(&self.routes, relay, session)
-    }
-
-    /// Receives the hole-punching packets of the other end of a circuit, from any address. `side` is that of this node.
-    /// `None` if too many are expected, or those of this circuit already.
-    pub(crate) fn await_punches(
-        &self,
-        session: SessionId,
-        key: PunchKey,
-        side: Side,
-    ) -> Option<PunchReceiver> {
-        PunchTable::begin(&self.punches, session, key, side)
     }
 
     /// Received probes. Only the first call returns them.
@@ -275,11 +240,6 @@ impl Sideband {
     pub(crate) fn receive_krpc(&self) -> Option<mpsc::Receiver<(SocketAddr, Vec<u8>)>> {
         let (sender, received) = mpsc::channel(MAX_KRPC_QUEUED);
         self.krpc.set(sender).ok().map(|()| received)
-    }
-
-    /// Reports the first packet of a handshake.
-    pub(crate) fn report_handshake(&self, from: SocketAddr) {
-        self.punches.on_handshake(canonical(from));
     }
 
     /// Reports an inbound connection. `is_unsolicited` has to be determined before the first answer.
@@ -328,11 +288,10 @@ impl Sideband {
 
     /// Forwards a datagram unchanged to the other end of the circuit, if the relay server allows it.
     fn forward(&self, session: SessionId, from: SocketAddr, size: usize, whole: &[u8]) {
-        let verdict = self.relay().map(|relay| {
-            let now = self.now();
-            let mut relay = relay.lock();
-            relay.forward(now, session, from, size)
-        });
+        let now = self.now();
+        let verdict = self
+            .relay()
+            .map(|relay| relay.lock().forward(now, session, from, size));
         if let Some(Verdict::Forward { to }) = verdict {
             self.counters.count(Count::Forwarded);
             self.transmit(to, whole);
@@ -352,7 +311,7 @@ impl Sideband {
         }
     }
 
-    /// Sends any datagram as [`send`](Self::send) does.
+    /// Sends one datagram, and drops it if that is not possible now. Marks the host as contacted.
     pub(crate) fn transmit(&self, to: SocketAddr, bytes: &[u8]) {
         let to = canonical(to);
         if self.counters.is_silent() {

@@ -1,10 +1,10 @@
-//! The sockets of QUIC connections that change their path, one for each application connection.
+//! The virtual sockets under application connections and path_counter, and their endpoints.
 //!
 //! ```text
-//!   dialled:   quinn ─► Carrier ─► the path in use ────────────────────────┐
-//!   accepted:  quinn ─► Carrier ─► where the peer's last packet came from ─┼─► socket, or relay
-//!                          ▲                                               │
-//!                       Inbox ◄── by the destination connection id ◄───────┘
+//!   dialled:   quinn ─► VirtualSocket ─► the path in use ──────────────────────┐
+//!   accepted:  quinn ─► VirtualSocket ─► the source of the peer's last packet ─┼─► UDP socket, or relay
+//!                            ▲                                                 │
+//!                          Inbox ◄── by the destination connection id ◄────────┘
 //! ```
 //!
 //! The client chooses the path for both directions (RFC 9000, section 9): it sends from another address, and the server
@@ -13,47 +13,37 @@
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, UdpPoller};
+use quinn::{AsyncUdpSocket, ClientConfig, Endpoint, ServerConfig, UdpPoller};
 
-use super::endpoint::{PeerSetup, application_transport};
+use super::endpoint::application_transport;
 use super::sideband::Sideband;
 use super::sideband::inboxes::{Inbox, LONG_HEADER, SERVER_ENDPOINT};
 use super::sideband::routes::PEER_ADDRESS;
+
 use crate::quic::address::canonical;
 use crate::quic::endpoint::{ResetKey, Setup};
 
 /// Batches passed to quinn at once.
 const BATCHES: usize = 4;
 
-/// The socket of such an endpoint.
-pub(crate) struct VirtualSocket {
+/// The socket of one endpoint.
+struct VirtualSocket {
     sideband: Arc<Sideband>,
     inbox: Arc<Inbox>,
     /// The destination of all packets of a client; a server sends to the address of the client.
     to: Option<SocketAddr>,
-    /// Whether the UDP socket had no room.
+    /// Whether the buffer of the UDP socket was full.
     is_full: AtomicBool,
 }
 
 impl VirtualSocket {
-    /// The endpoint that accepts all connections of applications.
-    pub(crate) fn endpoint(
-        setup: &Setup,
-        peers: &PeerSetup,
-        sideband: Arc<Sideband>,
-    ) -> io::Result<Endpoint> {
-        let socket = Self::new(sideband.inboxes().accepting.clone(), sideband, None);
-        let server = Some(peers.server.clone());
-        setup.reset.endpoint_over(socket, server, Some(SERVER_ENDPOINT))
-    }
-
     fn new(inbox: Arc<Inbox>, sideband: Arc<Sideband>, to: Option<SocketAddr>) -> Arc<Self> {
         Arc::new(Self {
             sideband,
@@ -78,10 +68,10 @@ impl AsyncUdpSocket for VirtualSocket {
             .contents
             .first()
             .is_some_and(|first| first & LONG_HEADER != 0);
-        let accepts = Arc::ptr_eq(&self.inbox, &self.sideband.inboxes().accepting);
-        if accepts && !is_long {
+        let is_server = Arc::ptr_eq(&self.inbox, &self.sideband.inboxes.server);
+        if is_server && !is_long {
             // Not during handshakes, which any node can begin.
-            self.inbox.0.lock().on_sent(to);
+            self.inbox.on_sent(to);
         }
         let sent = self.sideband.send_quic(to, transmit);
         if sent.is_err() {
@@ -96,29 +86,20 @@ impl AsyncUdpSocket for VirtualSocket {
         bufs: &mut [IoSliceMut<'_>],
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut queue = self.inbox.0.lock();
-        let mut count = 0;
-        for (buf, meta) in bufs.iter_mut().zip(meta).take(BATCHES) {
-            let Some(batch) = queue.batches.pop_front() else {
-                break;
-            };
-            queue.bytes -= batch.datagrams.len();
-            let size = batch.datagrams.len().min(buf.len());
-            buf[..size].copy_from_slice(&batch.datagrams[..size]);
-            *meta = RecvMeta {
-                addr: self.to.map_or(batch.from, |_| PEER_ADDRESS),
-                len: size,
-                stride: batch.stride,
-                ecn: batch.ecn,
-                dst_ip: None,
-            };
-            count += 1;
-        }
-        if count > 0 {
-            return Poll::Ready(Ok(count));
-        }
-        queue.waker = Some(cx.waker().clone());
-        Poll::Pending
+        let limit = BATCHES.min(bufs.len()).min(meta.len());
+        self.inbox
+            .poll_receive(cx, limit, |index, batch| {
+                let len = batch.datagrams.len().min(bufs[index].len());
+                bufs[index][..len].copy_from_slice(&batch.datagrams[..len]);
+                meta[index] = RecvMeta {
+                    addr: self.to.map_or(batch.from, |_| PEER_ADDRESS),
+                    len,
+                    stride: batch.stride,
+                    ecn: batch.ecn,
+                    dst_ip: None,
+                };
+            })
+            .map(Ok)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -126,15 +107,12 @@ impl AsyncUdpSocket for VirtualSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        let socket = self
-            .sideband
-            .socket_for(self.to.map_or_else(|| [0; 4].into(), |to| to.ip()));
+        let socket = self.sideband.quic_socket(self.to.is_some_and(|to| to.is_ipv6()));
         socket.map_or(1, |socket| socket.max_transmit_segments())
     }
 
     fn max_receive_segments(&self) -> usize {
-        let socket = self.sideband.socket_for([0; 4].into());
-        let socket = socket.or_else(|| self.sideband.socket_for(Ipv6Addr::UNSPECIFIED.into()));
+        let socket = self.sideband.quic_sockets().next();
         socket.map_or(1, |socket| socket.max_receive_segments())
     }
 
@@ -145,11 +123,11 @@ impl AsyncUdpSocket for VirtualSocket {
 
 impl fmt::Debug for VirtualSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Carrier")
+        f.write_str("VirtualSocket")
     }
 }
 
-/// Waits for the UDP sockets only if one had no room, as an application may keep a connection for longer than the
+/// Waits for the UDP sockets only if one was full, as an application may keep a connection for longer than the
 /// transport keeps its ports.
 #[derive(Debug)]
 struct Poller {
@@ -163,10 +141,7 @@ impl UdpPoller for Poller {
             if !self.socket.is_full.swap(false, Ordering::AcqRel) {
                 return Poll::Ready(Ok(()));
             }
-            let families = [IpAddr::V4([0; 4].into()), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
-            let sockets = families
-                .into_iter()
-                .filter_map(|ip| self.socket.sideband.socket_for(ip));
+            let sockets = self.socket.sideband.quic_sockets();
             self.pollers = sockets.map(|socket| socket.create_io_poller()).collect();
         }
         self.pollers
@@ -178,7 +153,7 @@ impl UdpPoller for Poller {
     }
 }
 
-/// Dials connections that change their path.
+/// Creates endpoints over virtual sockets.
 pub(crate) struct EndpointFactory {
     sideband: Arc<Sideband>,
     reset: ResetKey,
@@ -186,47 +161,46 @@ pub(crate) struct EndpointFactory {
 }
 
 impl EndpointFactory {
-    pub(crate) fn new(setup: &Setup, peers: &PeerSetup, sideband: Arc<Sideband>) -> Self {
+    pub(crate) fn new(setup: &Setup, client: ClientConfig, sideband: Arc<Sideband>) -> Self {
         Self {
             sideband,
             reset: setup.reset.clone(),
-            client: peers.path.clone(),
+            client,
         }
+    }
+
+    /// The endpoint that accepts all paths and application connections.
+    pub(crate) fn server(&self, config: ServerConfig) -> io::Result<Endpoint> {
+        let socket = VirtualSocket::new(self.sideband.inboxes.server.clone(), self.sideband.clone(), None);
+        self.reset
+            .endpoint_over(socket, Some(config), Some(SERVER_ENDPOINT))
     }
 
     /// The endpoint that dials paths through relays. A client accepts packets only from the address that it dialled, so
     /// it cannot share the endpoint whose source addresses change after an outage.
     pub(crate) fn relayed(&self) -> io::Result<Endpoint> {
-        let (number, inbox) = self
-            .sideband
-            .inboxes()
-            .open()
-            .ok_or(io::ErrorKind::QuotaExceeded)?;
+        let (number, inbox) = self.sideband.inboxes.open()?;
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), None);
         self.reset.endpoint_over(socket, None, Some(number))
     }
 
-    /// Creates an endpoint for one connection, whose packets go to this address first.
-    pub(crate) fn endpoint(&self, to: SocketAddr) -> io::Result<MigratingEndpoint> {
-        let (number, inbox) = self
-            .sideband
-            .inboxes()
-            .open()
-            .ok_or(io::ErrorKind::QuotaExceeded)?;
+    /// Creates the endpoint of one application connection, whose packets go to this address first.
+    pub(crate) fn migrating(&self, to: SocketAddr) -> io::Result<MigratingEndpoint> {
+        let (number, inbox) = self.sideband.inboxes.open()?;
         let socket = VirtualSocket::new(inbox, self.sideband.clone(), Some(to));
         let endpoint = self.reset.endpoint_over(socket.clone(), None, Some(number));
         if endpoint.is_err() {
-            self.sideband.inboxes().dialled.lock().remove(&number);
+            self.sideband.inboxes.close(number);
         }
-        let paths = Arc::new(AtomicU64::new(0));
+        let path_counter = Arc::new(AtomicU64::new(0));
         let mut client = self.client.clone();
-        client.transport_config(Arc::new(application_transport(paths.clone())));
+        client.transport_config(Arc::new(application_transport(path_counter.clone())));
         Ok(MigratingEndpoint {
             endpoint: endpoint?,
             client,
             number,
             socket,
-            paths,
+            path_counter,
         })
     }
 }
@@ -237,8 +211,8 @@ pub(crate) struct MigratingEndpoint {
     client: ClientConfig,
     number: u16,
     socket: Arc<VirtualSocket>,
-    /// Number of earlier paths.
-    paths: Arc<AtomicU64>,
+    /// Number of earlier path_counter.
+    path_counter: Arc<AtomicU64>,
 }
 
 impl MigratingEndpoint {
@@ -251,7 +225,7 @@ impl MigratingEndpoint {
     pub(crate) fn migrate(&mut self, to: SocketAddr) {
         let socket = VirtualSocket::new(self.socket.inbox.clone(), self.socket.sideband.clone(), Some(to));
         self.socket = socket.clone();
-        self.paths.fetch_add(1, Ordering::Relaxed);
+        self.path_counter.fetch_add(1, Ordering::Relaxed);
         // quinn sends a PING then. It shows the new path to the server, and its acknowledgement ends an outage at once.
         let _ = self.endpoint.rebind_abstract(socket);
     }
@@ -264,6 +238,6 @@ impl MigratingEndpoint {
 
 impl Drop for MigratingEndpoint {
     fn drop(&mut self) {
-        self.socket.sideband.inboxes().dialled.lock().remove(&self.number);
+        self.socket.sideband.inboxes.close(self.number);
     }
 }

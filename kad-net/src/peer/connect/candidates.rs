@@ -4,65 +4,88 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quinn::{RecvStream, SendStream};
 
-use super::circuit::Circuit;
 use crate::nat::candidates::{Candidate, CandidateKind, MAX_CANDIDATES};
 use crate::nat::observation::{Family, NatClass};
 use crate::peer::PeerNetwork;
-use crate::peer::reachability::circuits::Opened;
-use crate::peer::session::accept::STREAM_REACH;
-use crate::wire::reach::{MAX_REACH_FRAME, ReachAnswer, ReachRequest};
+use crate::peer::reachability::circuits::Circuit;
+use crate::peer::session::accept::reset;
+use crate::quic::error::code;
+use crate::quic::rpc::STREAM_REACH;
+use crate::wire::reach::{MAX_REACH_FRAME, ReachAnswer, ReachRefusal, ReachRequest};
 
 /// Timeout of the exchange: a few round trips.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends the candidates of this node and returns those of the peer.
-pub(crate) async fn ask(
+/// The mapping behaviour of a node's NAT, and its candidate addresses.
+pub(crate) type Candidates = (NatClass, Vec<Candidate>);
+
+/// Sends the candidates of this node and returns those of the peer; `None` if the peer does not punch holes.
+pub(crate) async fn request(
     network: &PeerNetwork,
     circuit: &Circuit,
     relayed: &quinn::Connection,
-) -> Option<(NatClass, Vec<Candidate>)> {
-    let (own, candidates) = own(network, &circuit.opened);
-    let request = ReachRequest::Candidates {
-        class: own,
-        candidates,
-    };
+) -> Option<Candidates> {
+    let (class, candidates) = local(network, circuit);
+    let request = ReachRequest::Candidates { class, candidates };
     let frame = request.encode().ok()?;
-    let asking = async {
+    let exchange = async {
         let (mut send, mut recv) = relayed.open_bi().await.ok()?;
         let mut chunks = [Bytes::from_static(&[STREAM_REACH]), frame];
         send.write_all_chunks(&mut chunks).await.ok()?;
         send.finish().ok()?;
         recv.read_to_end(MAX_REACH_FRAME).await.ok()
     };
-    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, asking).await.ok()??;
+    let answer = tokio::time::timeout(EXCHANGE_TIMEOUT, exchange).await.ok()??;
     match ReachAnswer::decode(&Bytes::from(answer), &request, network.connector.scope()) {
         Ok(ReachAnswer::Candidates { class, candidates }) => Some((class, candidates)),
-        // The peer does not punch, so the relayed path stays.
         _ => None,
     }
 }
 
-/// The NAT behaviour and candidates of this node. They include the address that the relay observed: a new node knows no
-/// other, and behind a NAT with endpoint-dependent mapping it is still the right host.
-pub(crate) fn own(network: &PeerNetwork, opened: &Opened) -> (NatClass, Vec<Candidate>) {
-    let network_report = network.reach.network_report();
-    let network_report = network_report.borrow();
-    let mut candidates = network_report.candidates();
-    if candidates
-        .iter()
-        .all(|candidate| candidate.address != opened.seen)
-    {
+/// Reads the candidates of the peer and answers with those of this node.
+pub(crate) async fn answer(
+    network: &PeerNetwork,
+    circuit: &Circuit,
+    send: &mut SendStream,
+    recv: &mut RecvStream,
+) -> Option<Candidates> {
+    let Ok(frame) = recv.read_to_end(MAX_REACH_FRAME).await else {
+        reset(send, recv, code::TOO_LARGE);
+        return None;
+    };
+    let (frame, remote) = match &ReachRequest::decode(&Bytes::from(frame), network.connector.scope()) {
+        Ok(request @ ReachRequest::Candidates { class, candidates }) => {
+            let remote = (*class, candidates.clone());
+            let (class, candidates) = local(network, circuit);
+            (
+                ReachAnswer::Candidates { class, candidates }.encode(request),
+                Some(remote),
+            )
+        }
+        Ok(_) => (ReachAnswer::refusal(ReachRefusal::Unsupported), None),
+        Err(error) => (ReachAnswer::refusal(ReachRefusal::of_error(error)), None),
+    };
+    // If the peer is gone, its connection reports that.
+    send.write_chunk(frame.ok()?).await.ok()?;
+    send.finish().ok()?;
+    remote
+}
+
+/// The candidates of this node. They include the address that the relay observed: a new node knows no other, and behind
+/// a NAT with endpoint-dependent mapping it is still the right host.
+pub(crate) fn local(network: &PeerNetwork, circuit: &Circuit) -> Candidates {
+    let (report, address) = (network.reach.network_report(), circuit.info.seen);
+    let report = report.borrow();
+    let mut candidates = report.candidates();
+    if candidates.iter().all(|candidate| candidate.address != address) {
         candidates.truncate(MAX_CANDIDATES - 1);
         candidates.push(Candidate {
-            address: opened.seen,
+            address,
             kind: CandidateKind::Observed,
         });
     }
-    #[cfg(test)]
-    if let Some(class) = *network.connector.class.lock() {
-        return (class, candidates);
-    }
     // Hole punching uses the address family of the observed addresses.
-    (network_report.class_of(Family::of(opened.seen.ip())), candidates)
+    (report.class_of(Family::of(address.ip())), candidates)
 }

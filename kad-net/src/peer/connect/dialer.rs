@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use kad_core::{Contact, NodeId};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -29,58 +28,64 @@ const SECOND_RELAY_DELAY: Duration = Duration::from_millis(500);
 /// Pause before a busy relay is asked again; it doubles each time.
 const BUSY_BACKOFF: Duration = Duration::from_millis(500);
 
-/// Repetitions at a busy relay, within half of the search.
+/// Retries at a busy relay; they fit into half of a search.
 const BUSY_RETRIES: u32 = 3;
 
 /// Interval between the starts of two searches.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The search for one peer.
+#[derive(Default)]
 pub(crate) struct Search {
-    inner: Mutex<Inner>,
-    failed: watch::Sender<FailedSearch>,
+    input: Mutex<SearchInput>,
+    latest_failure: watch::Sender<FailedSearch>,
 }
 
-struct Inner {
-    /// The latest peer record.
+/// The latest information about the peer.
+#[derive(Clone, Default)]
+struct SearchInput {
     peer_record: PeerRecord<QuicAddress>,
     hints: AddressHints,
-    /// Requests so far; each may have brought a newer record.
-    asked: u64,
+    /// Calls of [`start`] so far; each may have brought a newer record.
+    generation: u64,
 }
 
-/// The latest failed search.
+impl SearchInput {
+    fn update(&mut self, peer_record: &PeerRecord<QuicAddress>, hints: &AddressHints) {
+        self.peer_record = peer_record.clone();
+        self.hints = hints.clone();
+    }
+}
+
 #[derive(Default)]
 struct FailedSearch {
-    /// Requests when it began.
-    asked: u64,
-    why: String,
+    /// That of its input.
+    generation: u64,
+    reason: String,
 }
 
-/// A request that waits for a connection.
+/// A call of [`start`] that waits for a path.
 pub(crate) struct PendingSearch {
-    asked: u64,
-    failed: watch::Receiver<FailedSearch>,
+    generation: u64,
+    latest_failure: watch::Receiver<FailedSearch>,
 }
 
 impl PendingSearch {
-    /// Waits until a search with the record of this request has failed. Returns the reason.
+    /// Waits until a search with the record of this call has failed. Returns the reason.
     pub(crate) async fn failed(&mut self) -> String {
-        loop {
-            if self.failed.changed().await.is_err() {
-                // The sender lives as long as the search.
-                return std::future::pending().await;
-            }
-            let failed = self.failed.borrow_and_update();
-            if failed.asked >= self.asked {
-                return failed.why.clone();
+        while self.latest_failure.changed().await.is_ok() {
+            let failure = self.latest_failure.borrow_and_update();
+            if failure.generation >= self.generation {
+                return failure.reason.clone();
             }
         }
+        // The search has ended without a failure.
+        std::future::pending().await
     }
 }
 
 /// Searches for a peer, from now on by this record, while its session has connections.
-pub(crate) fn begin(
+pub(crate) fn start(
     network: &Arc<PeerNetwork>,
     peer: NodeId,
     peer_record: &PeerRecord<QuicAddress>,
@@ -89,34 +94,20 @@ pub(crate) fn begin(
     let guard = network.sessions.get_or_open(peer)?;
     let alive = network.transport.tasks.token().ok_or(ConnectError::Closed)?;
     let mut searches = network.connector.searches.lock();
-    let search = match searches.get(&peer) {
-        Some(search) => {
-            let mut inner = search.inner.lock();
-            inner.peer_record = peer_record.clone();
-            inner.hints = hints.clone();
-            inner.asked += 1;
-            drop(inner);
-            search.clone()
-        }
-        None => {
-            let search = Arc::new(Search {
-                inner: Mutex::new(Inner {
-                    peer_record: peer_record.clone(),
-                    hints: hints.clone(),
-                    asked: 1,
-                }),
-                failed: watch::Sender::default(),
-            });
-            // At most one for each session.
-            searches.insert(peer, search.clone());
-            tokio::spawn(run(network.clone(), search.clone(), guard, alive));
-            search
-        }
+    let is_new = !searches.contains_key(&peer);
+    let search = searches.entry(peer).or_default().clone();
+    let mut input = search.input.lock();
+    input.update(peer_record, hints);
+    input.generation += 1;
+    let pending = PendingSearch {
+        generation: input.generation,
+        latest_failure: search.latest_failure.subscribe(),
     };
-    drop(searches);
-    let failed = search.failed.subscribe();
-    let asked = search.inner.lock().asked;
-    Ok(PendingSearch { asked, failed })
+    drop(input);
+    if is_new {
+        tokio::spawn(run(network.clone(), search, guard, alive));
+    }
+    Ok(pending)
 }
 
 /// Replaces the record of a peer.
@@ -127,76 +118,54 @@ pub(crate) fn update(
     hints: &AddressHints,
 ) {
     if let Some(search) = network.connector.searches.lock().get(&peer) {
-        let mut inner = search.inner.lock();
-        inner.peer_record = peer_record.clone();
-        inner.hints = hints.clone();
+        search.input.lock().update(peer_record, hints);
     }
 }
 
+/// Searches whenever the session has no healthy path or the local network has changed.
 async fn run(network: Arc<PeerNetwork>, search: Arc<Search>, guard: SessionGuard, _alive: TaskToken) {
     let session = guard.session();
     let (mut healthy, mut needs_path) = (session.healthy(), session.needs_path());
     let mut changes = network.connector.changes.subscribe();
-    let mut changed = false;
+    let mut has_network_changed = false;
     // A peer that accepts and closes connections is not dialled without pause.
     let mut not_before = Instant::now();
-    loop {
-        if forget(&network, &search, &needs_path, session.peer) {
-            return;
-        }
-        let lacks = !*healthy.borrow_and_update();
+    while !remove_if_unneeded(&network, &needs_path, session.peer) {
+        let is_healthy = *healthy.borrow_and_update();
         needs_path.borrow_and_update();
-        if lacks || changed {
-            changed = false;
+        if !is_healthy || has_network_changed {
+            has_network_changed = false;
             let searching = async {
                 tokio::time::sleep_until(not_before).await;
                 not_before = Instant::now() + SEARCH_INTERVAL;
-                try_all(&network, &search, session).await
+                if let Err(failure) = try_all(&network, &search, session).await {
+                    search.latest_failure.send_replace(failure);
+                }
             };
             tokio::select! {
-                found = searching => {
-                    if let Err(reason) = found {
-                        search.failed.send_replace(reason);
-                    }
-                }
-                () = unwanted(&mut needs_path) => {}
-                _ = changes.changed() => changed = true,
+                () = searching => {}
+                _ = needs_path.wait_for(|needs_path| !needs_path) => {}
+                _ = changes.changed() => has_network_changed = true,
             }
         } else {
             tokio::select! {
                 _ = healthy.changed() => {}
                 _ = needs_path.changed() => {}
-                _ = changes.changed() => changed = true,
+                _ = changes.changed() => has_network_changed = true,
             }
         }
     }
 }
 
-/// Ends the search if the session does not need it any more.
-fn forget(
-    network: &PeerNetwork,
-    search: &Arc<Search>,
-    needs_path: &watch::Receiver<bool>,
-    peer: NodeId,
-) -> bool {
+/// Removes the search if the session does not need it any more, and returns whether it did. The check is made under the
+/// lock, so that [`start`] never joins a search that is ending.
+fn remove_if_unneeded(network: &PeerNetwork, needs_path: &watch::Receiver<bool>, peer: NodeId) -> bool {
     let mut searches = network.connector.searches.lock();
-    let closed = network.transport.tasks.token().is_none();
-    if !closed && *needs_path.borrow() {
-        return false;
-    }
-    if searches
-        .get(&peer)
-        .is_some_and(|known| Arc::ptr_eq(known, search))
-    {
+    let is_needed = network.transport.tasks.token().is_some() && *needs_path.borrow();
+    if !is_needed {
         searches.remove(&peer);
     }
-    true
-}
-
-/// Waits until no connection needs a path.
-async fn unwanted(needs_path: &mut watch::Receiver<bool>) {
-    // An error means that the session has ended.
-    let _ = needs_path.wait_for(|needs_path| !needs_path).await;
+    !is_needed
 }
 
 /// Tries all paths in parallel, until a direct one is open or all have failed.
@@ -208,43 +177,31 @@ async fn try_all(
     search: &Search,
     session: &Arc<PeerSession>,
 ) -> Result<(), FailedSearch> {
-    let (peer_record, hints, asked) = {
-        let inner = search.inner.lock();
-        (inner.peer_record.clone(), inner.hints.clone(), inner.asked)
-    };
+    let SearchInput {
+        peer_record,
+        hints,
+        generation,
+    } = search.input.lock().clone();
     let relays = relays::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
-    let relays_are_elsewhere = relays.is_empty() && !peer_record.relays.is_empty();
-    let mut usable_relays: FuturesUnordered<BoxFuture<'_, Result<Found, DialError>>> =
-        FuturesUnordered::new();
-    usable_relays.push(
-        direct::dial(network, session, &peer_record, &hints)
-            .map(|dialled| dialled.map(|()| Found::Direct))
-            .boxed(),
-    );
-    let relays = relays.iter().filter(|relay| relay.id != network.transport.local);
-    for (place, relay) in relays.take(RELAYS_TRIED).enumerate() {
-        let through = async move {
-            if place > 0 {
-                tokio::time::sleep(SECOND_RELAY_DELAY).await;
-                if session.is_healthy() {
-                    return Ok(Found::Relayed);
-                }
-            }
-            through(network, session, relay).await
-        };
-        usable_relays.push(through.boxed());
-    }
     let mut errors = Vec::new();
-    if relays_are_elsewhere {
+    if relays.is_empty() && !peer_record.relays.is_empty() {
         errors.push(DialError::OtherFamily);
     }
-    while let Some(way) = usable_relays.next().await {
-        match way {
+    let mut attempts = FuturesUnordered::new();
+    let direct = direct::dial(network, session, &peer_record, &hints);
+    attempts.push(direct.map_ok(|()| Found::Direct).boxed());
+    let relays = relays.iter().filter(|relay| relay.id != network.transport.local);
+    for (index, relay) in relays.take(RELAYS_TRIED).enumerate() {
+        let relayed = try_relay(network, session, relay, index == 0);
+        attempts.push(relayed.map_ok(|()| Found::Relayed).boxed());
+    }
+    while let Some(result) = attempts.next().await {
+        match result {
             Ok(Found::Direct) => return Ok(()),
             Ok(Found::Relayed) => {}
-            Err(why) => {
-                tracing::debug!(peer = %session.peer, %why, "a path could not be opened");
-                errors.push(why);
+            Err(error) => {
+                tracing::debug!(peer = %session.peer, why = %error, "a path could not be opened");
+                errors.push(error);
             }
         }
     }
@@ -252,30 +209,8 @@ async fn try_all(
     if session.best().borrow().is_some() {
         return Ok(());
     }
-    let why = sentence(&peer_record, &errors);
-    Err(FailedSearch { asked, why })
-}
-
-/// Opens a path through a relay. If it is busy, it is asked again.
-async fn through(
-    network: &Arc<PeerNetwork>,
-    session: &Arc<PeerSession>,
-    relay: &Contact<QuicAddress>,
-) -> Result<Found, DialError> {
-    let mut rest = BUSY_BACKOFF;
-    for _ in 0..BUSY_RETRIES {
-        match relayed::open(network, session, relay).await {
-            Err(why) if why.is_busy() => tokio::time::sleep(rest).await,
-            outcome => return outcome.map(|()| Found::Relayed),
-        }
-        if session.is_healthy() {
-            return Ok(Found::Relayed);
-        }
-        rest *= 2;
-    }
-    relayed::open(network, session, relay)
-        .await
-        .map(|()| Found::Relayed)
+    let reason = describe_failure(&peer_record, &errors);
+    Err(FailedSearch { generation, reason })
 }
 
 enum Found {
@@ -283,9 +218,32 @@ enum Found {
     Relayed,
 }
 
-/// The attempts and their results.
-fn sentence(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> String {
-    if peer_record.is_nowhere() && errors.iter().all(|why| matches!(why, DialError::NoAddress)) {
+/// Opens a path through a relay, unless the session gets a healthy one during a pause. A busy relay is asked again.
+async fn try_relay(
+    network: &Arc<PeerNetwork>,
+    session: &Arc<PeerSession>,
+    relay: &Contact<QuicAddress>,
+    is_first: bool,
+) -> Result<(), DialError> {
+    let mut pause = (!is_first).then_some(SECOND_RELAY_DELAY);
+    let mut backoffs = (0..BUSY_RETRIES).map(|retry| BUSY_BACKOFF * 2_u32.pow(retry));
+    loop {
+        if let Some(pause) = pause {
+            tokio::time::sleep(pause).await;
+            if session.is_healthy() {
+                return Ok(());
+            }
+        }
+        let result = relayed::open(network, session, relay).await;
+        pause = backoffs.next();
+        if pause.is_none() || !result.as_ref().is_err_and(DialError::is_relay_busy) {
+            return result;
+        }
+    }
+}
+
+fn describe_failure(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> String {
+    if peer_record.is_nowhere() && errors.iter().all(|error| matches!(error, DialError::NoAddress)) {
         return "the peer's record names neither an address nor a relay: most likely it is not running"
             .to_owned();
     }
@@ -295,24 +253,27 @@ fn sentence(peer_record: &PeerRecord<QuicAddress>, errors: &[DialError]) -> Stri
 
 #[cfg(test)]
 mod tests {
-    use super::super::error::RelayDialError;
+
     use super::*;
     use crate::peer::reachability::circuits::RelayError;
 
     #[test]
     fn a_failed_search_is_described_in_a_sentence() {
         let mut peer_record = PeerRecord::default();
-        assert!(sentence(&peer_record, &[DialError::NoAddress]).contains("neither an address nor a relay"));
+        assert!(
+            describe_failure(&peer_record, &[DialError::NoAddress])
+                .contains("neither an address nor a relay")
+        );
         let relay = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), "1.2.3.4:5".parse().unwrap());
         peer_record.relays.push(relay.clone());
         let errors = [
-            DialError::NoAnswer { tried: 2 },
+            DialError::NoAnswers { tried: 2 },
             DialError::Relay {
                 relay,
-                why: RelayDialError::RelayError(RelayError::Silent),
+                error: RelayError::RelaySilent,
             },
         ];
-        let described = sentence(&peer_record, &errors);
+        let described = describe_failure(&peer_record, &errors);
         assert_eq!(
             described,
             "the peer cannot be reached: no answer from 2 addresses; through the relay 00000000 at 1.2.3.4:5: the relay did not answer"

@@ -8,15 +8,14 @@ use std::time::Duration;
 use kad_core::NodeId;
 
 use super::AddressHints;
-use super::error::DialError;
+use super::error::{DialError, rate_limited};
 use crate::nat::candidates::{Candidate, CandidateKind, Meeting, is_local};
 use crate::peer::PeerNetwork;
 use crate::peer::session::PeerSession;
 use crate::peer::session::path::{PathInfo, PathKind};
-use crate::quic::address::is_virtual;
-use crate::quic::address::{QuicAddress, canonical};
+use crate::quic::address::{QuicAddress, canonical, is_virtual};
 use crate::quic::dial::{handshake, race, within_limits};
-use crate::quic::error::{QuicError, code};
+use crate::quic::error::QuicError;
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
@@ -28,10 +27,10 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
 const MAX_LOCAL_HINTS: usize = 4;
 
 /// An address to dial.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Target {
-    pub(crate) address: SocketAddr,
-    pub(crate) kind: PathKind,
+#[derive(Clone, Copy)]
+struct Target {
+    address: SocketAddr,
+    kind: PathKind,
     reason: &'static str,
 }
 
@@ -47,23 +46,13 @@ pub(crate) async fn dial(
         return Err(DialError::NoAddress);
     }
     let dialling = |target: Target| attempt(network, target.address, session.peer);
-    match race(targets, ATTEMPT_DELAY, dialling).await {
-        Ok((target, connection)) => {
-            let path = PathInfo {
-                kind: target.kind,
-                relay: None,
-                remote: target.address,
-                dialled: true,
-                why: target.reason.into(),
-                resources: None,
-            };
-            match session.add_path(connection, path) {
-                true => Ok(()),
-                false => Err(DialError::TooMany),
-            }
-        }
-        Err(failures) => Err(most_specific(&failures)),
-    }
+    let winner = race(targets, ATTEMPT_DELAY, dialling).await;
+    let (target, connection) = winner.map_err(|failures| most_specific(&failures))?;
+    let path = PathInfo::direct(target.kind, target.address, true, target.reason);
+    session
+        .add_path(connection, path)
+        .then_some(())
+        .ok_or(DialError::TooMany)
 }
 
 /// The failure that says most about the peer.
@@ -80,22 +69,20 @@ fn most_specific(failures: &[(Target, QuicError)]) -> DialError {
             _ => {}
         }
     }
-    specific.unwrap_or(DialError::NoAnswer { tried })
+    specific.unwrap_or(match tried {
+        0 | 1 => DialError::NoAnswer,
+        _ => DialError::NoAnswers { tried },
+    })
 }
 
+/// Dials one address, within the rate limits.
 pub(crate) async fn attempt(
     network: &PeerNetwork,
     address: SocketAddr,
     peer: NodeId,
 ) -> Result<quinn::Connection, QuicError> {
-    let granted = {
-        let now = network.now();
-        network.connector.may_dial(now, address.ip())
-    };
-    if !granted {
-        return Err(QuicError::Unreachable {
-            reason: "the host was dialled too often".to_owned(),
-        });
+    if !network.connector.may_dial(network.now(), address.ip()) {
+        return Err(rate_limited());
     }
     let endpoint = network.transport.endpoint_for(address.ip());
     open_path(network, endpoint, address, peer).await
@@ -111,18 +98,13 @@ pub(crate) async fn open_path(
     let dialling = handshake(
         &network.transport,
         endpoint,
-        &network.setup.path,
+        &network.path_config,
         address,
         Some(peer),
     );
     let (connection, _) = within_limits(&network.transport, false, dialling).await?;
     network.transport.counters.dialled.fetch_add(1, Ordering::Relaxed);
     Ok(connection)
-}
-
-/// Closes an unnecessary connection.
-pub(crate) fn discard(connection: &quinn::Connection) {
-    connection.close(code::UNUSED, b"");
 }
 
 /// The addresses to dial, best first. Among addresses of one kind, that of an open DHT connection comes first, as all
@@ -139,7 +121,7 @@ fn targets(
         targets.push(Target {
             address,
             kind: PathKind::of_address(address),
-            reason: "dialled where the two are connected already",
+            reason: "dialled at the address of an open connection",
         });
     }
     let network_report = network.reach.network_report();
@@ -181,13 +163,13 @@ fn select_targets(
             PathKind::DirectV6
         };
         let (kind, reason) = match candidate.kind {
-            CandidateKind::Lan => (PathKind::Lan, "dialled in the network that both are in"),
+            CandidateKind::Lan => (PathKind::Lan, "dialled in the shared local network"),
             CandidateKind::Verified => (direct, "dialled at a verified address"),
             CandidateKind::Mapped => (
                 PathKind::Mapped,
                 "dialled at a port that the peer's router forwards",
             ),
-            CandidateKind::Observed if peer_record.is_server => (direct, "dialled where the peer is seen"),
+            CandidateKind::Observed if peer_record.is_server => (direct, "dialled at an observed address"),
             CandidateKind::Observed | CandidateKind::Relayed => return None,
         };
         Some(Target {
@@ -196,16 +178,18 @@ fn select_targets(
             reason,
         })
     };
-    let heard = hints.heard.iter().take(MAX_LOCAL_HINTS);
-    let heard = heard
+    let announced = hints
+        .heard
+        .iter()
+        .take(MAX_LOCAL_HINTS)
         .map(|address| canonical(*address))
         .filter(|address| is_local(address.ip()) && address.port() >= 1024)
         .map(|address| Target {
             address,
             kind: PathKind::Lan,
-            reason: "dialled where it was heard in the local network",
+            reason: "dialled at an address announced in the local network",
         });
-    heard.chain(ranked.filter_map(target)).collect()
+    announced.chain(ranked.filter_map(target)).collect()
 }
 
 /// The observed hosts of both nodes, if third parties see them in one network.
@@ -214,7 +198,7 @@ fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeti
         .iter()
         .filter(|candidate| matches!(candidate.kind, CandidateKind::Observed | CandidateKind::Verified))
         .map(|candidate| candidate.address.ip());
-    let connector = seen_at.flat_map(|own_host| {
+    let mut pairs = seen_at.flat_map(|own_host| {
         let hosts = hints.hosts.iter();
         hosts.map(move |peer_host| Meeting {
             scope,
@@ -222,10 +206,10 @@ fn hosts_of_both(hints: &AddressHints, scope: Scope, own: &[Candidate]) -> Meeti
             peer_host: *peer_host,
         })
     });
-    let mut together = connector.filter(Meeting::is_together);
+
     // Two different hosts: without observations they are not in one network.
     let [own_host, peer_host] = [[192, 0, 2, 1], [192, 0, 2, 2]].map(IpAddr::from);
-    together.next().unwrap_or(Meeting {
+    pairs.find(Meeting::is_together).unwrap_or(Meeting {
         scope,
         own_host,
         peer_host,
@@ -282,7 +266,7 @@ mod tests {
         assert_eq!(
             selected(&peer_record, &hints_v4, &[]),
             expected,
-            "who does not know where it is, is not beside anybody"
+            "a node without an observed address shares a NAT with no peer"
         );
         let lan = (PathKind::Lan, "192.168.0.7:4001".to_owned());
         assert_eq!(selected(&peer_record, &hints_v4, &same_nat)[0], lan);

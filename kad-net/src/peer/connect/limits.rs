@@ -10,7 +10,7 @@ use crate::nat::rate_limit::TargetLimiter;
 /// Dials per minute to one host: three addresses in several searches.
 const MAX_DIALS_PER_HOST: usize = 12;
 
-/// Dials per minute to one subnet: those of two hosts.
+/// Dials per minute to one address group: those of two hosts.
 const MAX_DIALS_PER_GROUP: usize = 24;
 
 /// Dials per minute in total: one connection per second with four addresses.
@@ -20,7 +20,7 @@ const MAX_DIALS: usize = 240;
 /// three rounds of about 100 packets with 17 bytes, 35 s apart.
 const MAX_ATTEMPTS_PER_HOST: usize = 30;
 
-/// Hole-punching attempts per minute to one subnet: those of two hosts.
+/// Hole-punching attempts per minute to one address group: those of two hosts.
 const MAX_ATTEMPTS_PER_GROUP: usize = 60;
 
 /// Hole-punching attempts per minute in total: twice the number of routes through relays.
@@ -93,7 +93,7 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_DIALS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_DIALS_PER_HOST);
-        assert_eq!(granted(2, 3), 0, "the site is used up");
+        assert_eq!(granted(2, 3), 0, "the limit of the address group is reached");
         assert_eq!(granted(59, 1), 0);
         assert_eq!(granted(60, 1), MAX_DIALS_PER_HOST);
         let elsewhere = (0..1000u32).filter(|n| {
@@ -125,7 +125,7 @@ mod tests {
         };
         assert_eq!(granted(0, 1), MAX_ATTEMPTS_PER_HOST);
         assert_eq!(granted(1, 2), MAX_ATTEMPTS_PER_HOST);
-        assert_eq!(granted(2, 3), 0, "the site is used up");
+        assert_eq!(granted(2, 3), 0, "the limit of the address group is reached");
         assert_eq!(granted(60, 1), MAX_ATTEMPTS_PER_HOST);
         let all = (0..1000u32).filter(|n| {
             let ip = Ipv4Addr::from_bits(0x0900_0000 + (n << 8));

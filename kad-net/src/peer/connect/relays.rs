@@ -4,54 +4,45 @@
 //! address family that the peer uses there; over IPv6 there is usually no NAT. A peer record has the relay address that
 //! the peer uses. A peer with one address family alone adds the other address for nodes that have only that one.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use kad_core::Contact;
 
+use crate::nat::candidates::Candidate;
 use crate::nat::prefix::Family;
 use crate::quic::address::QuicAddress;
 use crate::transport::WireAddress as _;
 use crate::wire::peer_record::PeerRecord;
 
-/// The relays of a peer record, each in one address family. `has_route` says whether this machine has a route. IPv6 comes
+/// The relays of a peer record, each in one address family. `has_route` says whether this machine can send to a host. IPv6 comes
 /// first, as it is easiest to punch, and the families alternate, as one of them may be broken. Unreachable relays are
 /// left out.
 pub(crate) fn usable_relays(
     peer_record: &PeerRecord<QuicAddress>,
     has_route: impl Fn(IpAddr) -> bool,
 ) -> Vec<Contact<QuicAddress>> {
-    let mut families = peer_record
-        .candidates
-        .iter()
-        .map(|candidate| Family::of(candidate.address.ip()));
+    let candidates = &peer_record.candidates;
+    let is_v6 = |candidate: &Candidate| Family::of(candidate.address.ip()) == Family::V6;
     // An IPv6 address may be without a route, but IPv4 addresses usually have one.
-    let peer_family = match families.all(|family| family == Family::V6) && !peer_record.candidates.is_empty()
-    {
+    let peer_family = match !candidates.is_empty() && candidates.iter().all(is_v6) {
         true => Family::V6,
         false => Family::V4,
     };
     let (mut v6, mut v4) = (Vec::new(), Vec::new());
     for relay in &peer_record.relays {
-        let usable = |socket: &&SocketAddr| has_route(socket.ip());
-        let usable: Vec<SocketAddr> = relay.address.sockets().iter().filter(usable).copied().collect();
-        let of = |family| {
-            let fits = |socket: &&SocketAddr| Family::of(socket.ip()) == family;
-            usable.iter().filter(fits).copied().collect::<Vec<_>>()
+        let contact_in = |family| {
+            let mut sockets = relay.address.sockets().to_vec();
+            sockets.retain(|socket| Family::of(socket.ip()) == family && has_route(socket.ip()));
+            Some((family, Contact::new(relay.id, QuicAddress::new(&sockets)?)))
         };
-        for family in [peer_family, peer_family.other()] {
-            if let Some(address) = QuicAddress::new(&of(family)) {
-                let contact = Contact::new(relay.id, address);
-                match family {
-                    Family::V6 => v6.push(contact),
-                    Family::V4 => v4.push(contact),
-                }
-                break;
-            }
+        match contact_in(peer_family).or_else(|| contact_in(peer_family.other())) {
+            Some((Family::V6, contact)) => v6.push(contact),
+            Some((Family::V4, contact)) => v4.push(contact),
+            None => {}
         }
     }
-    let expected = v6.len().max(v4.len());
-    let in_turn = (0..expected).flat_map(|n| [v6.get(n), v4.get(n)]);
-    in_turn.flatten().cloned().collect()
+    let alternating = (0..v6.len().max(v4.len())).flat_map(|n| [v6.get(n), v4.get(n)]);
+    alternating.flatten().cloned().collect()
 }
 
 #[cfg(test)]
@@ -59,7 +50,7 @@ mod tests {
     use kad_core::NodeId;
 
     use super::*;
-    use crate::nat::candidates::{Candidate, CandidateKind};
+    use crate::nat::candidates::CandidateKind;
 
     fn peer_record(candidates: &[&str], relays: &[&str]) -> PeerRecord<QuicAddress> {
         let observed = |address: &&str| Candidate {

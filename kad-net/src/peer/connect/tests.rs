@@ -20,10 +20,9 @@ use crate::peer::session::path::{PathKind, PathReport};
 use crate::quic::QuicTransport;
 use crate::transport::Transport;
 
-fn attended(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
+fn relaying(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
     ReachConfig {
         relay: Some(relay),
-        unattended: false,
         ..config(role)
     }
 }
@@ -52,8 +51,8 @@ struct Topology {
 
 impl Topology {
     async fn new(first: u8, relay: RelayConfig) -> Self {
-        let client = || attended(RoleChoice::Client, relay.clone());
-        let server = attended(RoleChoice::Server, relay.clone());
+        let client = || relaying(RoleChoice::Client, relay.clone());
+        let server = relaying(RoleChoice::Server, relay.clone());
         let [relay, one, other] =
             [(0, server), (1, client()), (2, client())].map(|(n, config)| node(first + n, config));
         for client in [&one, &other] {
@@ -388,8 +387,8 @@ async fn failure(node: &QuicTransport, to: NodeId, peer_record: &PeerRecord<Quic
 
 #[tokio::test]
 async fn a_failed_connection_reports_the_reason() {
-    let one = node(142, attended(RoleChoice::Server, generous_relay()));
-    let other = node(143, attended(RoleChoice::Server, generous_relay()));
+    let one = node(142, relaying(RoleChoice::Server, generous_relay()));
+    let other = node(143, relaying(RoleChoice::Server, generous_relay()));
     let unknown = key(144).node_id();
     let nowhere = failure(&one, unknown, &PeerRecord::default()).await;
     assert!(nowhere.contains("neither an address nor a relay"), "{nowhere}");
@@ -414,7 +413,7 @@ async fn a_failed_connection_reports_the_reason() {
         "{no_reservation}"
     );
 
-    let gone = node(145, attended(RoleChoice::Server, generous_relay()));
+    let gone = node(145, relaying(RoleChoice::Server, generous_relay()));
     let contact = gone.local();
     soon(gone.close()).await;
     let peer_record = PeerRecord {

@@ -1,15 +1,17 @@
-//! The ends of relayed circuits: opening, accepting and closing.
+//! The circuits of which this node is an end. A circuit is a session at a relay, which forwards packets between its two
+//! ends. The relay is trusted only for the addresses that it observes.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kad_core::{Contact, NodeId};
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{mpsc, watch};
 
-use super::client::ask_or_reconnect;
+use super::client::{REQUEST_TIMEOUT, ask_or_reconnect};
 use crate::mutex::Mutex;
 use crate::nat::agent::NoAnswer;
 use crate::nat::relay::SessionId;
@@ -19,12 +21,8 @@ use crate::peer::sideband::routes::Route;
 use crate::quic::address::QuicAddress;
 use crate::quic::dial;
 use crate::quic::error::QuicError;
-use crate::quic::pool::{InUse, Link};
+use crate::quic::pool::InUse;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest, SessionLimits};
-
-/// Queued notifications of relays. A relay allows eight circuits to a peer, and there are three relays. Full: refused
-/// as busy.
-const MAX_ARRIVALS: usize = 32;
 
 /// Closed circuits of which the relay is not notified yet. Full: it is not notified, and they time out there.
 const MAX_CLOSING: usize = 64;
@@ -32,34 +30,192 @@ const MAX_CLOSING: usize = 64;
 /// Inbound circuits from one relay, as many as a relay allows. Full: refused.
 const MAX_PER_RELAY: usize = 8;
 
-/// Timeout of requests to a relay: a round trip, and a lost packet.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Queued signals to start hole punching: one, and a repeated one. Full: an earlier signal says the same.
+const MAX_START_SIGNALS: usize = 2;
 
-/// An open circuit at a relay. Dropping it closes it there.
-pub(crate) struct Opened {
-    pub(crate) route: Route,
+/// Timeout for the handshake of a peer that has opened a circuit.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Why there is no path through a relay.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RelayError {
+    #[error("the relay cannot be reached: {0}")]
+    Unreachable(QuicError),
+    #[error("{0}")]
+    Refused(ReachRefusal),
+    #[error("the relay did not answer")]
+    RelaySilent,
+    #[error("this node has too many relayed connections")]
+    TooMany,
+    #[error("the peer did not answer")]
+    PeerSilent,
+    #[error("another node answered")]
+    OtherNode,
+}
+
+impl From<NoAnswer> for RelayError {
+    fn from(error: NoAnswer) -> Self {
+        match error {
+            NoAnswer::Refused(refusal) => Self::Refused(refusal),
+            NoAnswer::Silent => Self::RelaySilent,
+        }
+    }
+}
+
+/// What a relay reports about a new circuit.
+pub(crate) struct CircuitInfo {
     pub(crate) session: SessionId,
     /// The claimed peer; the handshake through the circuit proves it.
     pub(crate) peer: NodeId,
     /// The end that this node is.
     pub(crate) side: Side,
-    /// The authenticated relay.
-    pub(crate) relay: NodeId,
     /// The host at which the relay sees the peer.
     pub(crate) peer_host: IpAddr,
     /// The address at which the relay sees this node.
     pub(crate) seen: SocketAddr,
-    /// The limits that the relay announced.
     pub(crate) limits: SessionLimits,
+}
+
+/// An open circuit, which lives as long as the path over it. Dropping it closes it at the relay.
+pub(crate) struct Circuit {
+    pub(crate) info: CircuitInfo,
+    /// The authenticated relay.
+    pub(crate) relay: NodeId,
+    pub(crate) route: Route,
+    pub(crate) has_exchanged_candidates: AtomicBool,
+    /// The relay's signals to start hole punching (GO), each with the delay before the first packet.
+    start_sender: mpsc::Sender<Duration>,
+    start_signals: Mutex<Option<mpsc::Receiver<Duration>>>,
+    is_closed_by_relay: watch::Sender<bool>,
+    /// The connection to the relay over which the circuit was opened.
     link: InUse,
-    over: Arc<Over>,
     network: Arc<PeerNetwork>,
 }
 
-impl Opened {
+impl Circuit {
+    /// Registers a circuit and its route; `None` if there are too many or it exists. The relay is then notified if this
+    /// node had opened it.
+    pub(crate) fn register(network: &Arc<PeerNetwork>, link: &InUse, info: CircuitInfo) -> Option<Arc<Self>> {
+        let (circuits, relay) = (&network.circuits, link.link().peer);
+        // Outbound circuits have other limits.
+        if info.side == Side::Responder && circuits.count_at(relay) >= MAX_PER_RELAY {
+            return None;
+        }
+        let Some(route) = network.sideband.routes.add(link.link().at, info.session) else {
+            if info.side == Side::Initiator {
+                let _ = circuits.closing.try_send((link.clone(), info.session));
+            }
+            return None;
+        };
+        let (start_sender, start_signals) = mpsc::channel(MAX_START_SIGNALS);
+        let circuit = Arc::new(Self {
+            info,
+            relay,
+            route,
+            has_exchanged_candidates: AtomicBool::new(false),
+            start_sender,
+            start_signals: Mutex::new(Some(start_signals)),
+            is_closed_by_relay: watch::Sender::new(false),
+            link: link.clone(),
+            network: network.clone(),
+        });
+        let address = circuit.route.virtual_address();
+        circuits.open.lock().insert(address, Arc::downgrade(&circuit));
+        Some(circuit)
+    }
+
+    /// Opens a circuit to a peer with a reservation at this relay (OPEN).
+    ///
+    /// # Errors
+    /// If the relay or this node refuses.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the circuit is closed once the relay has answered.
+    pub(crate) async fn open(
+        network: &Arc<PeerNetwork>,
+        relay: &Contact<QuicAddress>,
+        peer: NodeId,
+    ) -> Result<Arc<Self>, RelayError> {
+        let alive = network.transport.tasks.token();
+        let alive = alive.ok_or(RelayError::Unreachable(QuicError::Closed))?;
+        let (network, relay) = (network.clone(), relay.clone());
+        // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
+        let opening = tokio::spawn(async move {
+            let _alive = alive;
+            let request = ReachRequest::Open { to: peer };
+            let link = dial::link_at(&network.transport, &relay).await;
+            let link = link.map_err(RelayError::Unreachable)?;
+            let (answer, new) = ask_or_reconnect(&network, &link, &request, REQUEST_TIMEOUT).await;
+            let link = new.unwrap_or(link);
+            let ReachAnswer::Opened {
+                session,
+                peer_host,
+                seen,
+                limits,
+            } = answer?
+            else {
+                return Err(RelayError::RelaySilent);
+            };
+            let info = CircuitInfo {
+                session,
+                peer,
+                side: Side::Initiator,
+                peer_host,
+                seen,
+                limits,
+            };
+            Self::register(&network, &link, info).ok_or(RelayError::TooMany)
+        });
+        opening.await.unwrap_or(Err(RelayError::RelaySilent))
+    }
+
+    /// Keeps an inbound circuit open until the peer has had time for its handshake. After that, the path holds it.
+    pub(super) fn hold_for_handshake(self: Arc<Self>) {
+        #[cfg(test)]
+        if let Some(test) = &*self.network.circuits.intercepted.lock() {
+            return test.try_send(self.clone()).expect("the test takes its circuits");
+        }
+        if let Some(alive) = self.network.transport.tasks.token() {
+            tokio::spawn(async move {
+                let _alive = alive;
+                let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.closed()).await;
+            });
+        }
+    }
+
+    /// Asks the relay to start a round of hole punching at both ends (MEET). Returns the delay before the first packet.
+    ///
+    /// # Errors
+    /// If the relay refuses.
+    pub(crate) async fn request_round(&self) -> Result<Duration, RelayError> {
+        let request = ReachRequest::Meet {
+            session: self.info.session,
+        };
+        let (answer, _) =
+            ask_or_reconnect(&self.network, &self.current_link(), &request, REQUEST_TIMEOUT).await;
+        match answer? {
+            ReachAnswer::Meet { wait } => Ok(wait),
+            _ => Err(RelayError::RelaySilent),
+        }
+    }
+
+    /// The relay starts a round that the other end has requested.
+    pub(super) fn on_start_signal(&self, wait: Duration) {
+        let _ = self.start_sender.try_send(wait);
+    }
+
+    /// The delays of such rounds. Only the first call returns them.
+    pub(crate) fn take_start_signals(&self) -> Option<mpsc::Receiver<Duration>> {
+        self.start_signals.lock().take()
+    }
+
+    pub(super) fn on_closed_by_relay(&self) {
+        self.is_closed_by_relay.send_replace(true);
+    }
+
     /// Waits until the relay closes the circuit, or no connection to the relay is left.
-    pub(crate) async fn over(&self) {
-        let lost = async {
+    pub(crate) async fn closed(&self) {
+        let relay_lost = async {
             let mut link = self.link.clone();
             loop {
                 link.link().connection.closed().await;
@@ -70,331 +226,105 @@ impl Opened {
                 }
             }
         };
+        let mut is_closed = self.is_closed_by_relay.subscribe();
         tokio::select! {
-            () = self.over.wait() => {}
-            () = lost => {}
+            _ = is_closed.wait_for(|is_closed| *is_closed) => {}
+            () = relay_lost => {}
         }
     }
 
-    /// The current connection to the relay.
-    fn link(&self) -> InUse {
+    fn current_link(&self) -> InUse {
         let current = self.network.transport.pool.open(&self.relay);
         current.unwrap_or_else(|| self.link.clone())
     }
 }
 
-impl std::fmt::Debug for Opened {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Opened")
-            .field("session", &self.session)
-            .field("peer", &self.peer)
+impl fmt::Debug for Circuit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Circuit")
+            .field("session", &self.info.session)
+            .field("peer", &self.info.peer)
             .field("relay", &self.relay)
-            .field("limits", &self.limits)
+            .field("limits", &self.info.limits)
             .finish_non_exhaustive()
     }
 }
 
-impl Drop for Opened {
+impl Drop for Circuit {
     fn drop(&mut self) {
-        let sessions = &self.network.reach.sessions;
-        sessions.forget(self.relay, self.session);
-        if !self.over.is_so() {
-            // Not reported if the queue is full.
-            let _ = sessions.closing.try_send(Closing {
-                link: self.link(),
-                session: self.session,
-            });
+        let circuits = &self.network.circuits;
+        // The route is dropped later, so no other circuit has the address yet.
+        circuits.open.lock().remove(&self.route.virtual_address());
+        if !*self.is_closed_by_relay.borrow() {
+            let _ = circuits
+                .closing
+                .try_send((self.current_link(), self.info.session));
         }
     }
 }
 
-/// A closed circuit of which the relay has to be notified.
-pub(crate) struct Closing {
-    pub(crate) link: InUse,
-    pub(crate) session: SessionId,
-}
+/// A circuit that this node has closed, and the connection over which its relay has to be notified.
+pub(crate) type Closing = (InUse, SessionId);
 
-/// Why no circuit was opened.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RelayError {
-    /// There is no connection to the relay.
-    #[error("the relay cannot be reached: {0}")]
-    NoRelay(QuicError),
-    /// The relay refused.
-    #[error("{0}")]
-    Refused(ReachRefusal),
-    /// There was no valid answer.
-    #[error("the relay did not answer")]
-    Silent,
-    /// This node has too many routes.
-    #[error("this node has too many relayed connections")]
-    TooMany,
-}
-
-impl From<NoAnswer> for RelayError {
-    fn from(why: NoAnswer) -> Self {
-        match why {
-            NoAnswer::Refused(why) => Self::Refused(why),
-            NoAnswer::Silent => Self::Silent,
-        }
-    }
-}
-
-/// A notification of a relay.
-#[derive(Debug)]
-pub(crate) enum RelayNotification {
-    /// A peer has opened a circuit to this node.
-    Session(Opened),
-    /// Hole punching begins.
-    Go {
-        /// The relay.
-        relay: NodeId,
-        /// The circuit.
-        session: SessionId,
-        /// Delay before the first packet.
-        wait: Duration,
-    },
-}
-
-/// The circuits of this node.
-pub(crate) struct Sessions {
-    /// Open circuits by relay and id.
-    open: Mutex<BTreeMap<(NodeId, SessionId), Running>>,
+/// All circuits of this node.
+pub(crate) struct CircuitTable {
+    /// By the virtual address of the other end, so at most one for each route.
+    open: Mutex<BTreeMap<SocketAddr, Weak<Circuit>>>,
     closing: mpsc::Sender<Closing>,
-    closed: Mutex<Option<mpsc::Receiver<Closing>>>,
-    arriving: mpsc::Sender<RelayNotification>,
-    arrivals: Mutex<Option<mpsc::Receiver<RelayNotification>>>,
-    /// Receives the notifications in tests.
     #[cfg(test)]
-    intercepted: Mutex<Option<mpsc::Sender<RelayNotification>>>,
+    intercepted: Mutex<Option<mpsc::Sender<Arc<Circuit>>>>,
 }
 
-impl Sessions {
-    pub(crate) fn new() -> Self {
+impl CircuitTable {
+    /// An empty table, and the queue of its closed circuits.
+    pub(crate) fn new() -> (Self, mpsc::Receiver<Closing>) {
         let (closing, closed) = mpsc::channel(MAX_CLOSING);
-        let (arriving, arrivals) = mpsc::channel(MAX_ARRIVALS);
-        Self {
+        let table = Self {
             open: Mutex::default(),
             closing,
-            closed: Mutex::new(Some(closed)),
-            arriving,
-            arrivals: Mutex::new(Some(arrivals)),
             #[cfg(test)]
             intercepted: Mutex::default(),
-        }
+        };
+        (table, closed)
     }
 
-    /// Notifications of relays. Only the first call returns them.
-    pub(crate) fn arrivals(&self) -> Option<mpsc::Receiver<RelayNotification>> {
-        self.arrivals.lock().take()
-    }
-
-    /// Closed circuits of which relays have to be notified. Only the first call returns them.
-    pub(crate) fn closed(&self) -> Option<mpsc::Receiver<Closing>> {
-        self.closed.lock().take()
-    }
-
-    /// Sends all notifications to the test from now on.
+    /// Passes all inbound circuits to the test from now on.
     #[cfg(test)]
-    pub(crate) fn intercept(&self) -> mpsc::Receiver<RelayNotification> {
-        let (arriving, arrivals) = mpsc::channel(MAX_ARRIVALS);
-        let mut intercepted = self.intercepted.lock();
-        *intercepted = Some(arriving);
-        arrivals
+    pub(crate) fn intercept(&self) -> mpsc::Receiver<Arc<Circuit>> {
+        let (sender, inbound) = mpsc::channel(crate::peer::sideband::routes::MAX_ROUTES);
+        *self.intercepted.lock() = Some(sender);
+        inbound
     }
 
-    /// Queues a notification. Returns whether there was room.
-    pub(crate) fn arrive(&self, arrival: RelayNotification) -> bool {
-        #[cfg(test)]
-        if let Some(arriving) = &*self.intercepted.lock() {
-            return arriving.try_send(arrival).is_ok();
-        }
-        self.arriving.try_send(arrival).is_ok()
+    /// The circuit whose other end has this virtual address.
+    pub(crate) fn get(&self, virtual_address: SocketAddr) -> Option<Arc<Circuit>> {
+        self.open.lock().get(&virtual_address)?.upgrade()
     }
 
-    /// Whether this circuit exists.
-    pub(crate) fn has(&self, relay: NodeId, session: SessionId) -> bool {
-        self.open.lock().contains_key(&(relay, session))
+    /// The circuit that a relay names in a request.
+    pub(super) fn find(&self, relay: NodeId, session: SessionId) -> Option<Arc<Circuit>> {
+        self.all()
+            .find(|circuit| circuit.relay == relay && circuit.info.session == session)
     }
 
-    /// The relay has closed a circuit. Returns whether it existed.
-    pub(crate) fn end(&self, relay: NodeId, session: SessionId) -> bool {
-        let over = self.open.lock().get(&(relay, session)).map(|it| it.over.clone());
-        over.is_some_and(|over| {
-            over.notify();
-            true
-        })
-    }
-
-    /// Whether there are open circuits.
-    pub(crate) fn any(&self) -> bool {
-        !self.open.lock().is_empty()
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.lock().is_empty()
     }
 
     /// The connections to the relays of open circuits.
-    pub(crate) fn links(&self) -> BTreeMap<NodeId, Arc<Link>> {
-        let all = self.open.lock();
-        all.iter()
-            .map(|((relay, _), it)| (*relay, it.link.clone()))
+    pub(super) fn relay_links(&self) -> BTreeMap<NodeId, InUse> {
+        self.all()
+            .map(|circuit| (circuit.relay, circuit.link.clone()))
             .collect()
     }
 
-    fn is_full_of(&self, relay: NodeId) -> bool {
-        let first = (relay, SessionId(0));
-        let all = self.open.lock();
-        let mut of_relay = all.range(first..=(relay, SessionId(u64::MAX)));
-        of_relay.nth(MAX_PER_RELAY - 1).is_some()
+    fn count_at(&self, relay: NodeId) -> usize {
+        self.all().filter(|circuit| circuit.relay == relay).count()
     }
 
-    fn forget(&self, relay: NodeId, session: SessionId) {
-        self.open.lock().remove(&(relay, session));
-    }
-}
-
-/// An open circuit.
-struct Running {
-    over: Arc<Over>,
-    link: Arc<Link>,
-}
-
-/// What the relay reports about a circuit.
-pub(crate) struct CircuitOffer {
-    pub(crate) session: SessionId,
-    pub(crate) peer: NodeId,
-    pub(crate) side: Side,
-    pub(crate) peer_host: IpAddr,
-    pub(crate) seen: SocketAddr,
-    pub(crate) limits: SessionLimits,
-}
-
-/// Creates the route for a circuit; `None` if there are too many or it exists. The relay is notified if this node had
-/// opened it.
-pub(crate) fn begin(network: &Arc<PeerNetwork>, link: &InUse, offer: &CircuitOffer) -> Option<Opened> {
-    let sessions = &network.reach.sessions;
-    let relay = link.link().peer;
-    // Outbound circuits have other limits.
-    let may = offer.side == Side::Initiator || !sessions.is_full_of(relay);
-    let route = may.then(|| network.sideband.route(link.link().at, offer.session));
-    let Some(route) = route.flatten() else {
-        if offer.side == Side::Initiator {
-            let _ = sessions.closing.try_send(Closing {
-                link: link.clone(),
-                session: offer.session,
-            });
-        }
-        return None;
-    };
-    let over = Arc::new(Over::default());
-    // At most one for each route.
-    let running = Running {
-        over: over.clone(),
-        link: link.link().clone(),
-    };
-    sessions.open.lock().insert((relay, offer.session), running);
-    Some(Opened {
-        route,
-        session: offer.session,
-        peer: offer.peer,
-        side: offer.side,
-        relay,
-        peer_host: offer.peer_host,
-        seen: offer.seen,
-        limits: offer.limits,
-        link: link.clone(),
-        over,
-        network: network.clone(),
-    })
-}
-
-/// Opens a circuit to a peer with a reservation at this relay.
-///
-/// # Errors
-/// If the relay or this node refuses.
-///
-/// # Cancel safety
-/// If the future is dropped, the circuit is closed once the relay has answered.
-pub(crate) async fn open(
-    network: &Arc<PeerNetwork>,
-    relay: &Contact<QuicAddress>,
-    peer: NodeId,
-) -> Result<Opened, RelayError> {
-    let alive = network
-        .transport
-        .tasks
-        .token()
-        .ok_or(RelayError::NoRelay(QuicError::Closed))?;
-    let (network, relay) = (network.clone(), relay.clone());
-    // On a task of its own, as a circuit of a cancelled request would otherwise stay open at the relay.
-    let opening = tokio::spawn(async move {
-        let _alive = alive;
-        let request = ReachRequest::Open { to: peer };
-        let link = dial::link_at(&network.transport, &relay).await;
-        let link = link.map_err(RelayError::NoRelay)?;
-        let (answer, new) = ask_or_reconnect(&network, &link, &request, REQUEST_TIMEOUT).await;
-        let link = new.unwrap_or(link);
-        match answer? {
-            ReachAnswer::Opened {
-                session,
-                peer_host,
-                seen,
-                limits,
-            } => {
-                let offer = CircuitOffer {
-                    session,
-                    peer,
-                    side: Side::Initiator,
-                    peer_host,
-                    seen,
-                    limits,
-                };
-                begin(&network, &link, &offer).ok_or(RelayError::TooMany)
-            }
-            _ => Err(RelayError::Silent),
-        }
-    });
-    opening.await.unwrap_or(Err(RelayError::Silent))
-}
-
-/// Asks the relay to coordinate hole punching. Returns the delay before the first packet.
-///
-/// # Errors
-/// If the relay refuses.
-pub(crate) async fn meet(network: &PeerNetwork, opened: &Opened) -> Result<Duration, RelayError> {
-    let request = ReachRequest::Meet {
-        session: opened.session,
-    };
-    let (answer, _) = ask_or_reconnect(network, &opened.link(), &request, REQUEST_TIMEOUT).await;
-    match answer {
-        Ok(ReachAnswer::Meet { wait }) => Ok(wait),
-        Err(why) => Err(why.into()),
-        _ => Err(RelayError::Silent),
-    }
-}
-
-/// Whether a circuit is closed.
-#[derive(Default)]
-struct Over {
-    so: AtomicBool,
-    changed: Notify,
-}
-
-impl Over {
-    fn is_so(&self) -> bool {
-        self.so.load(Ordering::Acquire)
-    }
-
-    fn notify(&self) {
-        self.so.store(true, Ordering::Release);
-        self.changed.notify_waiters();
-    }
-
-    async fn wait(&self) {
-        let changed = self.changed.notified();
-        tokio::pin!(changed);
-        // Enabled first, so that no notification is missed.
-        changed.as_mut().enable();
-        if !self.is_so() {
-            changed.await;
-        }
+    /// A snapshot, as a circuit takes the lock when it is dropped.
+    fn all(&self) -> impl Iterator<Item = Arc<Circuit>> {
+        let all: Vec<_> = self.open.lock().values().filter_map(Weak::upgrade).collect();
+        all.into_iter()
     }
 }

@@ -7,13 +7,14 @@ use kad_core::Contact;
 use crate::nat::agent::NoAnswer;
 use crate::peer::PeerNetwork;
 use crate::quic::dial;
-use crate::quic::error::QuicError;
-use crate::quic::error::code;
+use crate::quic::error::{QuicError, code};
 use crate::quic::pool::InUse;
-use crate::quic::rpc;
-use crate::quic::rpc::STREAM_REACH;
+use crate::quic::rpc::{self, STREAM_REACH};
 use crate::wire::Scope;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
+
+/// Timeout of a request: a round trip, and lost packets.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a request over an open connection. A refusal is an error.
 pub(crate) async fn ask(

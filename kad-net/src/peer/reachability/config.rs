@@ -20,29 +20,14 @@ pub struct ReachConfig {
     pub relay: Option<RelayConfig>,
     /// Whether it is the first node of a network, which enters server mode at once.
     pub alone: bool,
-    /// Whether it makes no checks and no reservations, for a short-lived client. Default no.
+    /// Whether it skips all checks and reservations, as a short-lived client should. Default no.
     pub quiet: bool,
     /// Interval of refreshes at relays. Default 15 seconds: Linux forgets an unanswered UDP flow after 30 seconds, and
     /// routers that follow RFC 4787 (REQ-5) after at least two minutes.
     pub keep: Duration,
-    /// Whether the test handles inbound circuits.
-    #[cfg(test)]
-    pub unattended: bool,
 }
 
 impl ReachConfig {
-    /// Whether the test handles inbound circuits.
-    #[cfg(not(test))]
-    pub(crate) const fn is_unattended(&self) -> bool {
-        false
-    }
-
-    /// Whether the test handles inbound circuits.
-    #[cfg(test)]
-    pub(crate) const fn is_unattended(&self) -> bool {
-        self.unattended
-    }
-
     /// The role before any check.
     pub(crate) fn first_role(&self) -> Role {
         // The seed is not used.
@@ -59,8 +44,6 @@ impl Default for ReachConfig {
             alone: false,
             quiet: false,
             keep: Duration::from_secs(15),
-            #[cfg(test)]
-            unattended: false,
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct NetworkReport {
     pub observed: Vec<SocketAddr>,
     /// Addresses at which unsolicited packets arrived.
     pub reachable: Vec<SocketAddr>,
-    /// The progress of the checks while there are none.
+    /// The progress of the checks while `reachable` is empty.
     pub probe_progress: ProbeProgress,
     /// Addresses that a router forwards.
     pub mapped: Vec<SocketAddr>,
@@ -63,22 +63,24 @@ impl NetworkReport {
     /// Its candidate addresses, each once and with its best kind. At most [`MAX_CANDIDATES`], best first.
     #[must_use]
     pub fn candidates(&self) -> Vec<Candidate> {
-        let of = |list: &[SocketAddr], kind| {
-            let candidate = move |&address: &SocketAddr| Candidate { address, kind };
-            list.iter().map(candidate).collect::<Vec<_>>()
-        };
-        let proven = of(&self.reachable, CandidateKind::Verified);
-        let mapped = of(&self.mapped, CandidateKind::Mapped);
-        let observed = of(&self.observed, CandidateKind::Observed);
-        let mut lan = of(&self.lan, CandidateKind::Lan);
-        let known = |candidate: &Candidate| {
-            let mut others = proven.iter().chain(&mapped).chain(&observed);
-            others.any(|other| other.address == candidate.address)
-        };
-        lan.retain(|candidate| !known(candidate));
-        lan.truncate(MAX_LAN);
+        let public = [
+            (&self.reachable, CandidateKind::Verified),
+            (&self.mapped, CandidateKind::Mapped),
+            (&self.observed, CandidateKind::Observed),
+        ];
+        let public = public
+            .iter()
+            .flat_map(|&(list, kind)| list.iter().map(move |&address| Candidate { address, kind }));
+        let lan = self
+            .lan
+            .iter()
+            .filter(|address| public.clone().all(|other| other.address != **address));
+        let lan = lan.take(MAX_LAN).map(|&address| Candidate {
+            address,
+            kind: CandidateKind::Lan,
+        });
         let mut all: Vec<Candidate> = Vec::new();
-        for candidate in lan.into_iter().chain(proven).chain(mapped).chain(observed) {
+        for candidate in lan.chain(public.clone()) {
             if all.len() < MAX_CANDIDATES && all.iter().all(|one| one.address != candidate.address) {
                 all.push(candidate);
             }

@@ -4,20 +4,21 @@
 mod requests;
 
 use std::collections::BTreeMap;
-use std::future::Future;
+
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::pin::Pin;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Duration, Instant, Keypair, NodeId};
 use tokio::sync::mpsc;
 
 use super::circuits::Closing;
-use super::client::{ask, ask_or_reconnect};
+use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
 use super::{NetworkReport, ReachConfig};
 use crate::mutex::Mutex;
 use crate::nat::agent::{Action, Agent, AgentConfig, Connection, Event, NoAnswer};
@@ -27,7 +28,7 @@ use crate::nat::reachability::Role;
 use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
 use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
-use crate::peer::waiting::until;
+
 use crate::quic::address::{QuicAddress, is_virtual};
 use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
@@ -46,9 +47,6 @@ const TICK: Duration = Duration::from_secs(1);
 /// Shortest interval of refreshes because of silent paths, so that malicious peers cannot cause more.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Timeout of requests: a round trip, and lost packets.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Timeout of CHECK, for which the peer asks another node first, and of RESERVE with its dial; a little less than the
 /// state machines wait.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
@@ -59,25 +57,14 @@ const CLAIMS_PER_TICK: usize = 3;
 /// Time without a result after which the log has a hint for the operator.
 const UNDECIDED_HINT_DELAY: Duration = Duration::from_secs(180);
 
-/// A pending request of this node, or a dial.
-type PendingRequest = Pin<Box<dyn Future<Output = Completion> + Send>>;
-
-/// A finished request or dial.
-enum Completion {
-    /// A request of the agent, with a new connection to the peer if the address of this node had changed.
-    Answered {
-        peer: NodeId,
-        request: ReachRequest,
-        answer: Result<ReachAnswer, NoAnswer>,
-        new: Option<InUse>,
-    },
-    /// RESERVE, with the connection to the relay.
-    Reserved {
-        relay: NodeId,
-        answer: Result<(InUse, ReachAnswer), NoAnswer>,
-    },
-    /// A request whose answer does not matter.
-    Nothing,
+/// The answer to a request of the agent.
+struct Completion {
+    peer: NodeId,
+    request: ReachRequest,
+    answer: Result<ReachAnswer, NoAnswer>,
+    /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after the
+    /// address of this node has changed.
+    link: Option<InUse>,
 }
 
 /// The state of the task that drives the NAT agent.
@@ -89,9 +76,10 @@ pub(crate) struct Service {
     relays: BTreeMap<NodeId, InUse>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
     clients: BTreeMap<NodeId, InUse>,
-    pending: FuturesUnordered<PendingRequest>,
+    /// Requests and dials in flight; those with `None` as result are of no interest to the agent.
+    pending: FuturesUnordered<BoxFuture<'static, Option<Completion>>>,
     requests: mpsc::Receiver<Request>,
-    closed: mpsc::Receiver<Closing>,
+    closed_circuits: mpsc::Receiver<Closing>,
     probes: mpsc::Receiver<ReceivedProbe>,
     connections: mpsc::Receiver<AcceptedConnection>,
     next_tick: Instant,
@@ -99,23 +87,14 @@ pub(crate) struct Service {
     refresh: Duration,
     /// Next refresh at the relays of open circuits.
     refresh_circuits_at: Instant,
-    /// Latest or next refresh because of a silent path, and whether it is still due.
-    suspected: (Instant, bool),
+    /// The latest or next refresh because of a silent path.
+    early_refresh_at: Instant,
+    is_early_refresh_due: bool,
     has_warned: bool,
 }
 
-/// The parameters of a new service.
-pub(crate) struct Start {
-    pub(crate) network: Arc<PeerNetwork>,
-    pub(crate) alive: TaskToken,
-    pub(crate) config: ReachConfig,
-    pub(crate) bound: Vec<SocketAddr>,
-    pub(crate) requests: mpsc::Receiver<Request>,
-    pub(crate) seed: [u8; 32],
-}
-
 /// A secret seed, different after each start.
-pub(crate) fn seed(keypair: &Keypair) -> [u8; 32] {
+fn secret_seed(keypair: &Keypair) -> [u8; 32] {
     // The standard library takes hasher keys from the operating system.
     let mut hasher = blake3::Hasher::new_derive_key("nautilus-kad 2026-11 reach seed");
     hasher.update(&keypair.secret());
@@ -126,16 +105,17 @@ pub(crate) fn seed(keypair: &Keypair) -> [u8; 32] {
 }
 
 impl Service {
-    /// `None` if there is one already.
-    pub(crate) fn new(start: Start) -> Option<Self> {
-        let Start {
-            network,
-            alive,
-            config,
-            bound,
-            requests,
-            seed,
-        } = start;
+    /// The only service of a transport. `bound` are the local addresses of its sockets.
+    pub(crate) fn new(
+        network: Arc<PeerNetwork>,
+        config: ReachConfig,
+        keypair: &Keypair,
+        bound: Vec<SocketAddr>,
+        requests: mpsc::Receiver<Request>,
+        closed_circuits: mpsc::Receiver<Closing>,
+        alive: TaskToken,
+    ) -> Self {
+        let seed = secret_seed(keypair);
         if let Some(mut relay) = config.relay {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
             relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
@@ -149,10 +129,10 @@ impl Service {
             refresh: config.keep,
             idle_timeout: network.transport.limits.idle_timeout,
         };
-        Some(Self {
-            closed: network.reach.sessions.closed()?,
-            probes: network.sideband.probes()?,
-            connections: network.sideband.connections()?,
+        Self {
+            closed_circuits,
+            probes: network.sideband.probes().expect("there is one service"),
+            connections: network.sideband.connections().expect("there is one service"),
             agent: Agent::new(agent, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -160,12 +140,13 @@ impl Service {
             next_tick: Instant::ZERO,
             refresh: config.keep,
             refresh_circuits_at: Instant::ZERO,
-            suspected: (Instant::ZERO, false),
+            early_refresh_at: Instant::ZERO,
+            is_early_refresh_due: false,
             has_warned: false,
             network,
             alive,
             requests,
-        })
+        }
     }
 
     /// Runs until the transport is closed.
@@ -175,13 +156,17 @@ impl Service {
         self.on_local_change();
         loop {
             self.publish();
-            let due = self.next_deadline().map(|due| network.at(due));
+            let timer = self.next_deadline().map(|due| network.sleep_until(due));
             tokio::select! {
-                Some(completion) = self.pending.next(), if !self.pending.is_empty() => self.on_completion(completion),
-                () = until(due) => self.on_timeout(),
+                Some(completion) = self.pending.next(), if !self.pending.is_empty() => {
+                    if let Some(completion) = completion {
+                        self.on_completion(completion);
+                    }
+                }
+                Some(()) = OptionFuture::from(timer) => self.on_timeout(),
                 () = network.reach.wakeup.notified() => self.on_local_change(),
                 Ok(()) = silent_paths.changed() => self.on_silent_path(),
-                Some(Closing { link, session }) = self.closed.recv() => {
+                Some((link, session)) = self.closed_circuits.recv() => {
                     self.notify(link, ReachRequest::Close { session });
                 }
                 Some(ReceivedProbe { from, nonce, is_unsolicited }) = self.probes.recv() => {
@@ -209,13 +194,12 @@ impl Service {
         let ticks = self.agent.asks()
             || !self.clients.is_empty()
             || !self.relays.is_empty()
-            || self.network.reach.sessions.any();
-        let (suspected, is_due) = self.suspected;
+            || !self.network.circuits.is_empty();
         [
             self.agent.poll_timeout(),
             relay.and_then(|relay| relay.poll_timeout()),
             ticks.then_some(self.next_tick),
-            is_due.then_some(suspected),
+            self.is_early_refresh_due.then_some(self.early_refresh_at),
         ]
         .into_iter()
         .flatten()
@@ -225,8 +209,8 @@ impl Service {
     fn on_timeout(&mut self) {
         let now = self.now();
         self.handle(Event::Timeout);
-        if self.suspected.1 && self.suspected.0 <= now {
-            self.suspected.1 = false;
+        if self.is_early_refresh_due && self.early_refresh_at <= now {
+            self.is_early_refresh_due = false;
             self.handle(Event::PathSuspected);
             self.refresh_circuits_at = now;
             self.next_tick = now;
@@ -243,7 +227,8 @@ impl Service {
 
     /// The addresses or connections of this node have changed.
     fn on_local_change(&mut self) {
-        self.handle(Event::LocalNetwork(self.network.reach.local_network()));
+        let local_network = self.network.reach.local_network.lock().clone();
+        self.handle(Event::LocalNetwork(local_network));
         if self
             .network
             .reach
@@ -260,9 +245,9 @@ impl Service {
 
     /// A path has fallen silent, perhaps because the address of this node has changed.
     fn on_silent_path(&mut self) {
-        let (latest, is_due) = self.suspected;
-        if !is_due {
-            self.suspected = (self.now().max(latest + MIN_REFRESH_INTERVAL), true);
+        if !self.is_early_refresh_due {
+            self.early_refresh_at = self.now().max(self.early_refresh_at + MIN_REFRESH_INTERVAL);
+            self.is_early_refresh_due = true;
         }
     }
 
@@ -304,35 +289,26 @@ impl Service {
     }
 
     fn on_completion(&mut self, completion: Completion) {
-        match completion {
-            Completion::Answered {
-                peer,
-                request,
-                answer,
-                new,
-            } => {
-                if let (Some(held), Some(new)) = (self.relays.get_mut(&peer), new) {
-                    *held = new;
-                }
-                self.handle(Event::Answered {
-                    peer,
-                    request,
-                    answer,
-                });
-            }
-            Completion::Reserved { relay, answer } => {
-                let answer = answer.map(|(link, answer)| {
-                    self.relays.insert(relay, link);
-                    answer
-                });
-                self.handle(Event::Answered {
-                    peer: relay,
-                    request: ReachRequest::Reserve,
-                    answer,
-                });
-            }
-            Completion::Nothing => {}
+        let Completion {
+            peer,
+            request,
+            answer,
+            link,
+        } = completion;
+        if let Some(link) = link
+            && (request == ReachRequest::Reserve || self.relays.contains_key(&peer))
+        {
+            self.relays.insert(peer, link);
         }
+        self.handle(Event::Answered {
+            peer,
+            request,
+            answer,
+        });
+    }
+
+    fn is_full(&self) -> bool {
+        self.pending.len() >= MAX_PENDING_REQUESTS
     }
 
     /// The open connection to a peer.
@@ -340,13 +316,12 @@ impl Service {
         let held = self.relays.get(peer).or_else(|| self.clients.get(peer));
         let held = held.filter(|link| is_open(link.link())).cloned();
         let pooled = held.or_else(|| self.network.transport.pool.open(peer));
-        pooled.or_else(|| Some(self.network.reach.sessions.links().get(peer)?.in_use()))
+        pooled.or_else(|| self.network.circuits.relay_links().remove(peer))
     }
 
     /// Sends a request of the agent.
     fn ask_peer(&self, peer: NodeId, request: ReachRequest) {
-        let is_within_limit = self.pending.len() < MAX_PENDING_REQUESTS;
-        let link = self.connection(&peer).filter(|_| is_within_limit);
+        let link = self.connection(&peer).filter(|_| !self.is_full());
         let network = self.network.clone();
         let timeout = match request {
             ReachRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
@@ -357,12 +332,12 @@ impl Service {
                 Some(link) => ask_or_reconnect(&network, &link, &request, timeout).await,
                 None => (Err(NoAnswer::Silent), None),
             };
-            Completion::Answered {
+            Some(Completion {
                 peer,
                 request,
                 answer,
-                new,
-            }
+                link: new,
+            })
         }));
     }
 
@@ -372,7 +347,7 @@ impl Service {
         let reached = network.transport.reached.place(now, &relay, Family::of(at.ip()));
         // A claimed address may be that of a third party.
         let may_dial = reached == Some(at) || network.connector.may_dial(now, at.ip());
-        let pending = async move {
+        let reserving = async move {
             if !may_dial {
                 return Err(NoAnswer::Refused(ReachRefusal::Busy));
             }
@@ -383,20 +358,27 @@ impl Service {
             Ok((new.unwrap_or(link), answer?))
         };
         self.pending.push(Box::pin(async move {
-            let answer = tokio::time::timeout(LONG_REQUEST_TIMEOUT, pending).await;
-            let answer = answer.unwrap_or(Err(NoAnswer::Silent));
-            Completion::Reserved { relay, answer }
+            let result = tokio::time::timeout(LONG_REQUEST_TIMEOUT, reserving).await;
+            let (link, answer) = match result.unwrap_or(Err(NoAnswer::Silent)) {
+                Ok((link, answer)) => (Some(link), Ok(answer)),
+                Err(error) => (None, Err(error)),
+            };
+            Some(Completion {
+                peer: relay,
+                request: ReachRequest::Reserve,
+                answer,
+                link,
+            })
         }));
     }
 
-    /// Sends a request whose answer does not matter, if there is room.
+    /// Sends a request whose answer does not matter, unless too many are pending.
     fn notify(&self, link: InUse, request: ReachRequest) {
-        if self.pending.len() < MAX_PENDING_REQUESTS {
+        if !self.is_full() {
             let network = self.network.clone();
             self.pending.push(Box::pin(async move {
-                // The answer does not matter.
                 let _ = ask(&network, &link, &request, REQUEST_TIMEOUT).await;
-                Completion::Nothing
+                None
             }));
         }
     }
@@ -447,14 +429,14 @@ impl Service {
             return;
         }
         self.refresh_circuits_at = now + self.refresh;
-        for relay in self.network.reach.sessions.links().into_keys() {
+        for relay in self.network.circuits.relay_links().into_keys() {
             if !self.relays.contains_key(&relay) {
                 self.ask_peer(relay, ReachRequest::Hello);
             }
         }
     }
 
-    /// Dials claimed addresses of servers. Only after that they are passed on to others.
+    /// Dials claimed addresses of servers. An address is passed on to others only after a successful dial.
     fn dial_claimed_addresses(&self, now: Instant) {
         if !self.agent.asks() {
             return;
@@ -466,15 +448,12 @@ impl Service {
             let is_usable = self.agent.scope().admits(at)
                 && transport.endpoint_for(at.ip()).is_some()
                 && has_route(at.ip());
-            if is_usable
-                && self.network.connector.may_dial(now, at.ip())
-                && self.pending.len() < MAX_PENDING_REQUESTS
-            {
+            if is_usable && self.network.connector.may_dial(now, at.ip()) && !self.is_full() {
                 let transport = transport.clone();
                 self.pending.push(Box::pin(async move {
                     // `dial` records the result.
                     let _ = dial::dial(&transport, &at.into(), Some(peer)).await;
-                    Completion::Nothing
+                    None
                 }));
             }
         }
@@ -483,9 +462,6 @@ impl Service {
     fn publish(&self) {
         let (reach, agent) = (&self.network.reach, &self.agent);
         reach.is_eager.store(agent.is_eager(), Ordering::Relaxed);
-        reach
-            .is_private
-            .store(agent.scope() == Scope::Any, Ordering::Relaxed);
         let relay = |(relay, at, also): (NodeId, SocketAddr, Option<SocketAddr>)| {
             let both = also.and_then(|also| QuicAddress::new(&[at, also]));
             Contact::new(relay, both.unwrap_or_else(|| at.into()))
@@ -501,13 +477,9 @@ impl Service {
             lan: agent.own_addresses(),
             relays: agent.relays().map(relay).collect(),
         };
-        reach.network_report.send_if_modified(|before| {
-            let differs = *before != network_report;
-            if differs {
-                *before = network_report;
-            }
-            differs
-        });
+        if *reach.network_report.borrow() != network_report {
+            reach.network_report.send_replace(network_report);
+        }
     }
 
     /// Logs once that the checks have no result.

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
 
-use super::circuits::Opened;
+use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
 use super::{NetworkReport, ReachConfig};
 use crate::nat::agent::NoAnswer;
@@ -60,7 +60,6 @@ pub(crate) fn config(role: RoleChoice) -> ReachConfig {
             presume: false,
         },
         keep: Duration::from_millis(300),
-        unattended: true,
         ..ReachConfig::default()
     }
 }
@@ -244,9 +243,6 @@ pub(crate) fn relays(network_report: &NetworkReport) -> Vec<NodeId> {
     network_report.relays.iter().map(|relay| relay.id).collect()
 }
 
-async fn arrival(arrivals: &mut tokio::sync::mpsc::Receiver<super::RelayNotification>) -> Opened {
-    match soon(arrivals.recv()).await {
-        Some(super::RelayNotification::Session(opened)) => opened,
-        other => panic!("no session: {other:?}"),
-    }
+async fn arrival(arrivals: &mut tokio::sync::mpsc::Receiver<Arc<Circuit>>) -> Arc<Circuit> {
+    soon(arrivals.recv()).await.expect("an inbound circuit")
 }

@@ -1,25 +1,24 @@
-//! Serves paths that peers open, and the QUIC connections of applications over them.
+//! Accepts paths and application connections, and serves the control streams of every path.
 //!
 //! ```text
 //!   first byte 0x02 ─► requests about NAT traversal (CANDIDATES)
-//!   first byte 0x03 ─► CONNECT ─► a listener      KNOWN, PATH
+//!   first byte 0x03 ─► a `Header`: CONNECT, KNOWN or PATH
 //!   all else ────────► reset, and counted
 //! ```
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use kad_core::NodeId;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 
-use super::header::{Answer, ConnectionId, Header, NoHeader, STREAM_APPLICATION};
+use super::header::{Answer, ConnectionId, Header, STREAM_APPLICATION, read_array};
 use super::path::PathInfo;
 use super::{Path, PeerSession};
 use crate::peer::PeerNetwork;
 use crate::quic::error::code;
+use crate::quic::rpc::STREAM_REACH;
 use crate::quic::tasks::TaskToken;
-
-/// The first byte of a stream with a request about NAT traversal.
-pub(crate) const STREAM_REACH: u8 = 0x02;
 
 /// A request about NAT traversal on a path; its first byte is already read.
 pub(crate) struct ReachStream {
@@ -30,25 +29,20 @@ pub(crate) struct ReachStream {
 }
 
 /// Handles such requests. Called on the task that serves the path, so it must not wait.
-pub(crate) type OnReach = Box<dyn Fn(ReachStream) + Send + Sync>;
+pub(crate) type ReachHandler = Box<dyn Fn(ReachStream) + Send + Sync>;
 
 /// Accepts the QUIC connection of an application connection, once the peer has requested that.
 pub(crate) async fn accept_connection(
     network: &Arc<PeerNetwork>,
     connection: Connection,
-    peer: kad_core::NodeId,
+    peer: NodeId,
     id: ConnectionId,
 ) {
     // The path and the request on it may arrive a moment later.
     let from = network.transport.source(connection.remote_address().ip());
     let guard = network.sessions.get_or_accept(peer, from);
-    let asked = async {
-        match &guard {
-            Ok(guard) => Some(guard.session().wait_for_connection(&id).await),
-            Err(_) => None,
-        }
-    };
-    match tokio::time::timeout(network.transport.limits.stream_deadline, asked).await {
+    let requested = async { Some(guard.as_ref().ok()?.session().wait_for_connection(&id).await) };
+    match tokio::time::timeout(network.transport.limits.stream_deadline, requested).await {
         Ok(Some(state)) if !state.dialled => state.set_quic(connection),
         _ => {
             network.transport.counters.refused.fetch_add(1, Relaxed);
@@ -61,11 +55,11 @@ pub(crate) async fn accept_connection(
 pub(crate) fn accept_path(
     network: &Arc<PeerNetwork>,
     connection: Connection,
-    peer: kad_core::NodeId,
+    peer: NodeId,
     mut path: PathInfo,
 ) {
     let permit = network
-        .paths
+        .inbound_paths
         .take(network.transport.source(connection.remote_address().ip()));
     let from = network.transport.source(path.remote.ip());
     let Some((permit, Ok(guard))) = permit.map(|permit| (permit, network.sessions.get_or_accept(peer, from)))
@@ -102,7 +96,7 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>, alive: Tas
     session.wake();
 }
 
-/// Reads the type of a stream, within the deadline. The limit on open streams bounds the number of these tasks.
+/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds the number of these tasks.
 async fn serve_stream(
     session: Arc<PeerSession>,
     path: Arc<Path>,
@@ -110,32 +104,29 @@ async fn serve_stream(
     mut recv: RecvStream,
     _alive: TaskToken,
 ) {
-    let beginning = async {
-        let mut kind = [0];
-        recv.read_exact(&mut kind).await?;
-        match kind[0] {
-            STREAM_APPLICATION => Header::read(&mut recv).await.map(Some),
-            STREAM_REACH => Ok(None),
-            _ => Err(NoHeader::Refused(code::UNKNOWN_STREAM)),
+    let read_header = async {
+        match read_array(&mut recv).await? {
+            [STREAM_APPLICATION] => Header::read(&mut recv).await.map(Some),
+            [STREAM_REACH] => Ok(None),
+            _ => Err(code::UNKNOWN_STREAM),
         }
     };
-    let header = match tokio::time::timeout(session.all.stream_deadline, beginning).await {
-        Ok(Ok(Some(header))) => header,
-        Ok(Ok(None)) => {
-            match session.all.on_reach.get() {
-                Some(on_reach) => on_reach(ReachStream {
-                    session: session.clone(),
-                    path,
-                    send,
-                    recv,
-                }),
-                None => refuse(&session, &mut send, &mut recv, code::UNKNOWN_STREAM),
-            }
-            return;
+    let header = tokio::time::timeout(session.all.limits.stream_deadline, read_header).await;
+    let header = match header.unwrap_or(Err(code::TOO_SLOW)) {
+        Ok(Some(header)) => header,
+        Ok(None) => {
+            let stream = ReachStream {
+                session: session.clone(),
+                path,
+                send,
+                recv,
+            };
+            return (session.all.reach_handler)(stream);
         }
-        Ok(Err(NoHeader::Refused(code))) => return refuse(&session, &mut send, &mut recv, code),
-        Ok(Err(NoHeader::Gone)) => return refuse(&session, &mut send, &mut recv, code::CANCELLED),
-        Err(_) => return refuse(&session, &mut send, &mut recv, code::TOO_SLOW),
+        Err(code) => {
+            session.all.refused_streams.fetch_add(1, Relaxed);
+            return reset(&mut send, &mut recv, code);
+        }
     };
     let answer = match header {
         Header::Connect { id, protocol } => session.on_connect_request(id, protocol),
@@ -150,7 +141,7 @@ async fn serve_stream(
         }
     };
     // If the peer is gone, it repeats the request over another path.
-    let _ = send.write_all(&[answer.number()]).await;
+    let _ = send.write_all(&[answer as u8]).await;
     let _ = send.finish();
 }
 
@@ -174,8 +165,8 @@ pub(crate) async fn ask(path: &Path, header: &Header) -> Result<Option<Answer>, 
     }
 }
 
-fn refuse(session: &PeerSession, send: &mut SendStream, recv: &mut RecvStream, code: VarInt) {
-    session.all.refused_streams.fetch_add(1, Relaxed);
+/// Aborts both directions of a stream.
+pub(crate) fn reset(send: &mut SendStream, recv: &mut RecvStream, code: VarInt) {
     // An error means that it has ended already.
     let _ = send.reset(code);
     let _ = recv.stop(code);

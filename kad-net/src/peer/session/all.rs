@@ -3,15 +3,14 @@
 use std::collections::HashMap;
 use std::collections::hash_map::{Entry, RandomState};
 use std::hash::BuildHasher;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use kad_core::{NodeId, Source, first_to_leave};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::accept::OnReach;
+use super::accept::ReachHandler;
 use super::connection::{ConnectError, Connection, ConnectionError, Protocol};
 use super::header::ConnectionId;
 use super::listener::ListenError;
@@ -21,12 +20,13 @@ use crate::mutex::Mutex;
 use crate::peer::virtual_socket::EndpointFactory;
 use crate::quic::config::QuicLimits;
 use crate::quic::error::code;
+use crate::quic::state::TransportState;
 use crate::quic::tasks::TaskToken;
 
 /// Peers with paths or connections. Full: one without connections is removed, or the new one is refused.
 pub(crate) const MAX_PEERS: usize = 128;
 
-/// The same limit for sessions that peers open, so that there is room for outbound ones. If all have
+/// The same limit for sessions that peers open, so that outbound ones remain possible. If all have
 /// connections, the address group with the most sessions loses its newest.
 const MAX_INBOUND_PEERS: usize = 96;
 
@@ -36,13 +36,9 @@ const MAX_LISTENERS: usize = 256;
 /// The sessions of a transport.
 pub(crate) struct PeerSessions {
     pub(crate) local: NodeId,
-    /// As in `QuicLimits`, like the next two.
-    pub(crate) path_timeout: Duration,
-    pub(crate) path_linger: Duration,
-    pub(crate) stream_deadline: Duration,
+    pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
-    /// Handles requests about NAT traversal on paths.
-    pub(crate) on_reach: OnceLock<OnReach>,
+    pub(crate) reach_handler: ReachHandler,
     /// Refused streams of peers.
     pub(crate) refused_streams: AtomicU64,
     pub(crate) windows: Windows,
@@ -63,7 +59,7 @@ struct Inner {
 }
 
 impl Inner {
-    /// The inbound session that gives way to a caller; `None` if the address group of the caller has the most.
+    /// The inbound session to evict for a new peer at `source`; `None` if the address group of that peer has the most.
     fn displaced_by(&self, source: Source) -> Option<Arc<PeerSession>> {
         let held = self.peers.values().filter_map(|session| {
             let (source, opened) = session.inbound?;
@@ -75,24 +71,21 @@ impl Inner {
 
 impl PeerSessions {
     pub(crate) fn new(
-        local: NodeId,
-        limits: &QuicLimits,
-        alive: Option<TaskToken>,
+        transport: &TransportState,
         endpoints: EndpointFactory,
+        reach_handler: ReachHandler,
     ) -> Arc<Self> {
         Arc::new(Self {
-            local,
-            path_timeout: limits.path_timeout,
-            path_linger: limits.path_linger,
-            stream_deadline: limits.stream_deadline,
+            local: transport.local,
+            limits: transport.limits.clone(),
             inner: Mutex::default(),
-            on_reach: OnceLock::new(),
+            reach_handler,
             refused_streams: AtomicU64::new(0),
             windows: Windows::default(),
             endpoints,
             runtime: tokio::runtime::Handle::current(),
             silences: watch::Sender::new(0),
-            alive: Mutex::new(alive),
+            alive: Mutex::new(transport.tasks.token()),
             random: RandomState::new(),
             counter: AtomicU64::new(0),
         })
@@ -106,7 +99,7 @@ impl PeerSessions {
         self.open(peer, None)
     }
 
-    /// The same for a peer that has connected by itself; these leave room for outbound sessions.
+    /// The same for a peer that has connected to this node, within the limit on inbound sessions.
     pub(crate) fn get_or_accept(
         self: &Arc<Self>,
         peer: NodeId,
@@ -119,9 +112,7 @@ impl PeerSessions {
         if peer == self.local {
             return Err(ConnectError::Ourselves);
         }
-        let Some(alive) = self.token() else {
-            return Err(ConnectError::Closed);
-        };
+        let alive = self.token().ok_or(ConnectError::Closed)?;
         let mut inner = self.inner.lock();
         if let Some(guard) = inner.peers.get(&peer).and_then(PeerSession::guard) {
             return Ok(guard);
@@ -146,9 +137,7 @@ impl PeerSessions {
             inner.peers.remove(&evicted.peer);
         }
         let session = PeerSession::new(peer, source, self.clone());
-        let Some(guard) = session.guard() else {
-            return Err(ConnectError::Closed);
-        };
+        let guard = session.guard().ok_or(ConnectError::Closed)?;
         inner.peers.insert(peer, session.clone());
         drop(inner);
         tokio::spawn(session.maintain(alive));
@@ -161,7 +150,7 @@ impl PeerSessions {
         self.inner.lock().peers.get(peer).and_then(PeerSession::guard)
     }
 
-    /// Removes a session.
+    /// Removes a session, unless a newer one has replaced it.
     pub(crate) fn remove(&self, session: &Arc<PeerSession>) {
         if let Entry::Occupied(entry) = self.inner.lock().peers.entry(session.peer)
             && Arc::ptr_eq(entry.get(), session)

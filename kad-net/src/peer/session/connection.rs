@@ -1,7 +1,7 @@
 //! Application connections: streams and datagrams for one protocol, over any path.
 //!
-//! Each end keeps it in the session with the peer ([`PeerSession`]), as long as the application holds it or one of its
-//! streams.
+//! Each end keeps it in the session with the peer ([`PeerSession`](super::PeerSession)), as long as the application holds
+//! it or one of its streams.
 
 pub(crate) mod error;
 pub(crate) mod protocol;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::NodeId;
+use quinn::SendDatagramError;
 use tokio::sync::watch;
 
 pub(crate) use self::error::{ConnectError, ConnectionError, DatagramError};
@@ -21,9 +22,7 @@ pub(crate) use self::protocol::Protocol;
 pub(crate) use self::state::ConnectionState;
 
 use self::stream::Stream;
-#[cfg(doc)]
-use super::PeerSession;
-use super::ended_with;
+
 use super::path::PathReport;
 
 /// An authenticated, encrypted connection with one peer, for one protocol.
@@ -83,7 +82,21 @@ impl Connection {
     /// # Cancel safety
     /// Cancel-safe: no stream is open then.
     pub async fn open(&self) -> Result<Stream, ConnectionError> {
-        self.state().open(&self.handle).await
+        let state = self.state();
+        let quic = state.quic().await?;
+        let opening = async {
+            let permit = state.stream_permits.clone().acquire_owned().await;
+            let permit = permit.expect("the semaphore is never closed");
+            quic.open_bi().await.map(|halves| (halves, permit))
+        };
+        let ((send, recv), permit) = tokio::select! {
+            biased;
+            error = state.closed() => return Err(error),
+            opened = opening => opened.map_err(|error| state.on_quic_error(&error))?,
+        };
+        let mut stream = Stream::new(send, recv, self.handle.clone(), Some(permit));
+        stream.write_prefix().await;
+        Ok(stream)
     }
 
     /// Accepts the next stream of the peer. Streams that were opened at the same time arrive in any order.
@@ -94,7 +107,13 @@ impl Connection {
     /// # Cancel safety
     /// Cancel-safe: no stream is lost.
     pub async fn accept(&self) -> Result<Stream, ConnectionError> {
-        self.state().accept(&self.handle).await
+        let state = self.state();
+        let quic = state.quic_for_reading().await?;
+        let (send, recv) = quic
+            .accept_bi()
+            .await
+            .map_err(|error| state.on_quic_error(&error))?;
+        Ok(Stream::new(send, recv, self.handle.clone(), None))
     }
 
     /// Sends a datagram, which arrives once or never, in any order. It is lost while there is no path.
@@ -102,7 +121,20 @@ impl Connection {
     /// # Errors
     /// [`DatagramError::TooLarge`] if it does not fit into a packet of the path.
     pub fn send_datagram(&self, datagram: &[u8]) -> Result<(), DatagramError> {
-        self.state().send_datagram(datagram)
+        let state = self.state();
+        state.check_open()?;
+        let Some(quic) = state.current_quic() else {
+            // Datagrams may be lost.
+            return Ok(());
+        };
+        quic.send_datagram(Bytes::copy_from_slice(datagram))
+            .map_err(|error| match error {
+                SendDatagramError::ConnectionLost(error) => state.on_quic_error(&error).into(),
+                _ => DatagramError::TooLarge {
+                    size: datagram.len(),
+                    most: quic.max_datagram_size().unwrap_or(0),
+                },
+            })
     }
 
     /// The next datagram of the peer. At most 128 are queued, and further ones are lost.
@@ -113,13 +145,17 @@ impl Connection {
     /// # Cancel safety
     /// Cancel-safe: no datagram is lost.
     pub async fn read_datagram(&self) -> Result<Bytes, ConnectionError> {
-        self.state().read_datagram().await
+        let state = self.state();
+        let quic = state.quic_for_reading().await?;
+        quic.read_datagram()
+            .await
+            .map_err(|error| state.on_quic_error(&error))
     }
 
     /// Largest datagram in bytes, which depends on the path; `None` while there is no path.
     #[must_use]
     pub fn max_datagram_size(&self) -> Option<usize> {
-        self.state().max_datagram_size()
+        self.state().current_quic()?.max_datagram_size()
     }
 
     /// The path in use, and its changes.
@@ -138,7 +174,7 @@ impl Connection {
 
     /// Waits for the end of the connection. Returns the reason.
     pub async fn closed(&self) -> ConnectionError {
-        ended_with(&mut self.state().ended()).await
+        self.state().closed().await
     }
 
     /// Closes the connection once the peer's application has read every stream that was shut down. Returns whether it
@@ -156,15 +192,15 @@ impl Connection {
     /// If the future is dropped, other handles keep the connection open. Streams may have been reset already.
     pub async fn close(self) -> bool {
         let state = self.state();
-        let mut ended = state.ended();
+
         tokio::select! {
             () = state.all_delivered() => {}
-            _ = ended_with(&mut ended) => {}
+            _ = state.closed() => {}
         }
         let delivered = state.has_delivered();
         tokio::select! {
             _ = tokio::time::timeout(READ_REPORT_TIMEOUT, state.reads_reported()) => {}
-            _ = ended_with(&mut ended) => {}
+            _ = state.closed() => {}
         }
         state.session.close_connection(state, ConnectionError::ClosedHere);
         delivered

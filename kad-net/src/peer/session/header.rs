@@ -6,7 +6,7 @@
 //! PATH    04 [kind 1]
 //! ```
 //!
-//! Each is answered with one byte and the end.
+//! The answer to each is one byte, followed by the end of the stream.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quinn::{ReadExactError, RecvStream, VarInt};
@@ -50,24 +50,6 @@ pub(crate) enum Header {
     Path { kind: PathKind },
 }
 
-/// Why no header was read.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum NoHeader {
-    /// Refused with this code.
-    Refused(VarInt),
-    /// The peer has cancelled it or is gone.
-    Gone,
-}
-
-impl From<ReadExactError> for NoHeader {
-    fn from(error: ReadExactError) -> Self {
-        match error {
-            ReadExactError::FinishedEarly(_) => Self::Refused(code::VIOLATION),
-            ReadExactError::ReadError(_) => Self::Gone,
-        }
-    }
-}
-
 impl Header {
     /// The encoded header with the type byte of the stream.
     pub(crate) fn bytes(&self) -> Bytes {
@@ -87,84 +69,73 @@ impl Header {
             }
             Self::Path { kind } => {
                 out.put_u8(PATH);
-                out.put_u8(kind.number());
+                out.put_u8(*kind as u8);
             }
         }
         out.freeze()
     }
 
     /// Reads a header after the type byte, and nothing beyond.
-    pub(crate) async fn read(recv: &mut RecvStream) -> Result<Self, NoHeader> {
-        let mut kind = [0];
-        recv.read_exact(&mut kind).await?;
-        match kind[0] {
-            CONNECT => {
+    ///
+    /// # Errors
+    /// The code with which the stream has to be reset.
+    pub(crate) async fn read(recv: &mut RecvStream) -> Result<Self, VarInt> {
+        match read_array(recv).await? {
+            [CONNECT] => {
                 let id = read_id(recv).await?;
-                let mut length = [0];
-                recv.read_exact(&mut length).await?;
-                let length = usize::from(length[0]);
-                if length > MAX_PROTOCOL {
-                    return Err(NoHeader::Refused(code::VIOLATION));
-                }
+                let [length] = read_array(recv).await?;
                 let mut name = [0; MAX_PROTOCOL];
-                recv.read_exact(&mut name[..length]).await?;
-                let protocol = std::str::from_utf8(&name[..length])
-                    .ok()
-                    .and_then(|name| Protocol::new(name).ok());
-                Ok(Self::Connect {
-                    id,
-                    protocol: protocol.ok_or(NoHeader::Refused(code::VIOLATION))?,
-                })
+                let name = name.get_mut(..length.into()).ok_or(code::VIOLATION)?;
+                recv.read_exact(name).await.map_err(reset_code)?;
+                let name = str::from_utf8(name).map_err(|_| code::VIOLATION)?;
+                let protocol = Protocol::new(name).map_err(|_| code::VIOLATION)?;
+                Ok(Self::Connect { id, protocol })
             }
-            KNOWN => Ok(Self::Known {
-                id: read_id(recv).await?,
-            }),
-            PATH => {
-                let mut rest = [0];
-                recv.read_exact(&mut rest).await?;
-                let kind = PathKind::from_number(rest[0]);
-                Ok(Self::Path {
-                    kind: kind.ok_or(NoHeader::Refused(code::VIOLATION))?,
-                })
+            [KNOWN] => read_id(recv).await.map(|id| Self::Known { id }),
+            [PATH] => {
+                let [kind] = read_array(recv).await?;
+                let kind = PathKind::from_number(kind).ok_or(code::VIOLATION)?;
+                Ok(Self::Path { kind })
             }
-            _ => Err(NoHeader::Refused(code::UNKNOWN_STREAM)),
+            _ => Err(code::UNKNOWN_STREAM),
         }
     }
 }
 
-/// The answer to a header.
+/// The answer to a header, with its number in the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Answer {
-    Accepted,
+    Accepted = 0,
     /// There is no listener for this protocol, or no such connection.
-    NotListening,
+    NotListening = 1,
     /// Too many connections, or the id is in use.
-    Busy,
+    Busy = 2,
 }
 
 impl Answer {
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Accepted => 0,
-            Self::NotListening => 1,
-            Self::Busy => 2,
-        }
-    }
-
-    pub(crate) const fn from_number(number: u8) -> Option<Self> {
-        Some(match number {
-            0 => Self::Accepted,
-            1 => Self::NotListening,
-            2 => Self::Busy,
-            _ => return None,
-        })
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
+        let all = [Self::Accepted, Self::NotListening, Self::Busy];
+        all.into_iter().find(|answer| *answer as u8 == number)
     }
 }
 
-async fn read_id(recv: &mut RecvStream) -> Result<ConnectionId, ReadExactError> {
-    let mut id = [0; ConnectionId::BYTES];
-    recv.read_exact(&mut id).await?;
-    Ok(ConnectionId(u128::from_be_bytes(id)))
+/// Reads `N` bytes. The error is the code with which the stream has to be reset.
+pub(crate) async fn read_array<const N: usize>(recv: &mut RecvStream) -> Result<[u8; N], VarInt> {
+    let mut bytes = [0; N];
+    recv.read_exact(&mut bytes).await.map_err(reset_code)?;
+    Ok(bytes)
+}
+
+async fn read_id(recv: &mut RecvStream) -> Result<ConnectionId, VarInt> {
+    Ok(ConnectionId(u128::from_be_bytes(read_array(recv).await?)))
+}
+
+fn reset_code(error: ReadExactError) -> VarInt {
+    match error {
+        ReadExactError::FinishedEarly(_) => code::VIOLATION,
+        // The peer has cancelled the stream or is gone.
+        ReadExactError::ReadError(_) => code::CANCELLED,
+    }
 }
 
 /// Prefix of the server names.
@@ -183,7 +154,7 @@ mod tests {
 
     use super::*;
 
-    /// The lines of the block in the document that says what the bytes are.
+    /// The test vectors in the protocol document.
     fn described() -> BTreeMap<String, String> {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/protocol.md");
         let text = std::fs::read_to_string(path).unwrap();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::connection::{ConnectionError, ConnectionState};
+use super::paths::Traffic;
 use super::{Inner, PeerSession};
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -20,10 +21,10 @@ const LONG_LINGER: Duration = Duration::from_secs(30);
 /// Interval of checks for suspect and dead paths.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while streams are open: an eighth of the time after which a silent path is suspect.
+/// The same while a path is in use: an eighth of the time after which a silent path is suspect.
 const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Due work.
+/// The result of checking the timers.
 struct Due {
     /// Connections without a path for too long.
     failed: Vec<Arc<ConnectionState>>,
@@ -43,7 +44,7 @@ impl PeerSession {
             }
             let due = self.due(now);
             for state in due.failed {
-                let waited = self.all.path_timeout;
+                let waited = self.all.limits.path_timeout;
                 self.close_connection(&state, ConnectionError::NoPath { waited });
             }
             if due.end {
@@ -60,11 +61,11 @@ impl PeerSession {
     /// Whether a path has fallen silent. If it was in use, the unused ones have to answer before they replace it: the
     /// same cause may have ended them, and finding that out by use takes two more seconds.
     fn detect_silence(&self, now: Instant) -> bool {
-        let flow = self.flow();
+        let traffic = self.traffic();
         let paths = &self.inner.lock().paths;
         let silent: Vec<_> = paths
             .iter()
-            .filter(|path| path.detect_silence(now, flow))
+            .filter(|path| path.detect_silence(now, traffic))
             .collect();
         if silent.iter().any(|path| path.is_in_use()) {
             for unused in paths.iter().filter(|path| !path.is_in_use()) {
@@ -75,12 +76,11 @@ impl PeerSession {
         !silent.is_empty()
     }
 
-    /// The sum of [`ConnectionState::flow`] over all connections.
-    fn flow(&self) -> [u64; 3] {
+    /// The traffic of all connections.
+    fn traffic(&self) -> Traffic {
         let all: Vec<_> = self.inner.lock().connections.values().cloned().collect();
-        all.iter()
-            .map(|state| state.flow())
-            .fold([0; 3], |sum, one| std::array::from_fn(|n| sum[n] + one[n]))
+        let stats = all.iter().filter_map(|state| state.stats());
+        stats.fold(Traffic::default(), |sum, stats| sum.plus(&stats))
     }
 
     fn due(&self, now: Instant) -> Due {
@@ -112,7 +112,7 @@ impl PeerSession {
         let mut failed = Vec::new();
         if inner.paths.is_empty() {
             let since = *inner.pathless_since.get_or_insert(now);
-            let until = since + self.all.path_timeout;
+            let until = since + self.all.limits.path_timeout;
             if until <= now {
                 failed.extend(inner.connections.values().cloned());
             } else {
@@ -121,7 +121,7 @@ impl PeerSession {
         } else {
             inner.pathless_since = None;
         }
-        let end = inner.expire(now, self.all.path_linger, &mut next);
+        let end = inner.expire(now, self.all.limits.path_linger, &mut next);
         let needs_path = !inner.connections.is_empty() && !inner.ended;
         // Sent under the lock, so that the latest value is the last one.
         self.needs_path
@@ -146,12 +146,12 @@ impl PeerSession {
         self.best.send_replace(None);
         self.healthy.send_replace(false);
         self.needs_path.send_replace(false);
-        self.wakeup.notify_one();
+        self.wake();
     }
 }
 
 impl Inner {
-    /// Whether the session ends now.
+    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time. Returns whether it has ended.
     fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
         if self.ended {
             return true;
@@ -172,14 +172,9 @@ impl Inner {
         true
     }
 
-    /// Whether it may be removed for another peer.
-    fn is_unused(&self) -> bool {
-        self.guards == 0 && self.connections.is_empty()
-    }
-
     /// Sort key for removal: sessions unused for longest come first, newly created ones last. `None` if it is in use.
     pub(crate) fn eviction_key(&self) -> Option<(bool, Option<Instant>)> {
-        self.is_unused()
-            .then_some((self.unused_since.is_none(), self.unused_since))
+        let is_unused = self.guards == 0 && self.connections.is_empty();
+        is_unused.then_some((self.unused_since.is_none(), self.unused_since))
     }
 }

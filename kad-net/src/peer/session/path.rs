@@ -1,7 +1,7 @@
 //! Kinds of paths to a peer, and reports about the one in use.
 
 use std::any::Any;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,57 +12,36 @@ use kad_core::NodeId;
 #[non_exhaustive]
 pub enum PathKind {
     /// Both nodes are in one local network.
-    Lan,
+    Lan = 0,
     /// The peer was dialled at a public IPv6 address.
-    DirectV6,
+    DirectV6 = 1,
     /// The peer was dialled at a public IPv4 address.
-    DirectV4,
+    DirectV4 = 2,
     /// The peer was dialled at a port that its router forwards.
-    Mapped,
+    Mapped = 3,
     /// Hole punching opened both NATs.
-    Punched,
+    Punched = 4,
     /// A relay forwards the encrypted packets.
-    Relayed,
+    Relayed = 5,
 }
 
 impl PathKind {
-    /// Its number in the protocol.
-    pub(crate) const fn number(self) -> u8 {
-        match self {
-            Self::Lan => 0,
-            Self::DirectV6 => 1,
-            Self::DirectV4 => 2,
-            Self::Mapped => 3,
-            Self::Punched => 4,
-            Self::Relayed => 5,
-        }
-    }
-
-    pub(crate) const fn from_number(number: u8) -> Option<Self> {
-        Some(match number {
-            0 => Self::Lan,
-            1 => Self::DirectV6,
-            2 => Self::DirectV4,
-            3 => Self::Mapped,
-            4 => Self::Punched,
-            5 => Self::Relayed,
-            _ => return None,
-        })
+    /// The kind with this discriminant, which is its number in the protocol.
+    pub(crate) fn from_number(number: u8) -> Option<Self> {
+        use PathKind::{DirectV4, DirectV6, Lan, Mapped, Punched, Relayed};
+        let all = [Lan, DirectV6, DirectV4, Mapped, Punched, Relayed];
+        all.into_iter().find(|kind| *kind as u8 == number)
     }
 
     /// The kind of a dialled path, judged by its address.
     pub(crate) fn of_address(address: SocketAddr) -> Self {
         match address.ip().to_canonical() {
-            std::net::IpAddr::V4(ip) if ip.is_private() || ip.is_loopback() || ip.is_link_local() => {
+            IpAddr::V4(ip) if ip.is_private() || ip.is_loopback() || ip.is_link_local() => Self::Lan,
+            IpAddr::V4(_) => Self::DirectV4,
+            IpAddr::V6(ip) if ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local() => {
                 Self::Lan
             }
-            std::net::IpAddr::V4(_) => Self::DirectV4,
-            std::net::IpAddr::V6(ip)
-                if ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local() =>
-            {
-                Self::Lan
-            }
-            std::net::IpAddr::V6(_) => Self::DirectV6,
+            IpAddr::V6(_) => Self::DirectV6,
         }
     }
 }
@@ -95,6 +74,20 @@ pub(crate) struct PathInfo {
     pub(crate) resources: Option<Box<dyn Any + Send + Sync>>,
 }
 
+impl PathInfo {
+    /// A path without a relay.
+    pub(crate) fn direct(kind: PathKind, remote: SocketAddr, dialled: bool, why: &str) -> Self {
+        Self {
+            kind,
+            relay: None,
+            remote,
+            dialled,
+            why: why.into(),
+            resources: None,
+        }
+    }
+}
+
 /// The path that a connection uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -114,7 +107,6 @@ pub struct PathReport {
 }
 
 impl PathReport {
-    /// There is no path.
     pub(crate) fn without_path(why: &str, changes: u64) -> Self {
         Self {
             kind: None,

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
-
 use kad_core::NodeId;
+use tokio::time::Instant;
 
 use super::path::{PathInfo, PathKind, PathReport};
 use super::{Inner, PeerSession, SIMULTANEOUS_DIAL_WINDOW};
@@ -21,7 +20,7 @@ pub(crate) struct Path {
     pub(crate) connection: quinn::Connection,
     /// Unique within the session.
     pub(crate) number: u64,
-    path: PathInfo,
+    info: PathInfo,
     /// The reason in reports; it can be refined later.
     why: Mutex<Arc<str>>,
     /// The kind reported by the dialling end.
@@ -37,6 +36,28 @@ pub(crate) struct Path {
     silence: Mutex<Silence>,
 }
 
+/// The counters of QUIC connections that show whether a path works.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Traffic {
+    /// Datagrams received.
+    received: u64,
+    /// Ack-eliciting frames sent. Retransmissions count again, which can only delay the detection of silence.
+    ack_eliciting: u64,
+    /// Stream frames in both directions.
+    stream_frames: u64,
+}
+
+impl Traffic {
+    /// Adds the counters of one connection.
+    pub(crate) fn plus(mut self, stats: &quinn::ConnectionStats) -> Self {
+        let sent = stats.frame_tx;
+        self.received += stats.udp_rx.datagrams;
+        self.ack_eliciting += sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
+        self.stream_frames += sent.stream + stats.frame_rx.stream;
+        self
+    }
+}
+
 /// State of the silence detection at the last check.
 struct Silence {
     /// Datagrams received.
@@ -47,7 +68,7 @@ struct Silence {
     ack_eliciting: u64,
     /// Since when more of them were sent without any answer.
     unanswered_since: Option<Instant>,
-    /// Stream frames in both directions at the last ping.
+    /// Stream frames of applications at the last ping.
     stream_frames: u64,
     /// Whether it was pinged for missing keep-alives since the last packet.
     has_idle_pinged: bool,
@@ -68,13 +89,13 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
 impl Path {
-    pub(crate) fn new(connection: quinn::Connection, path: PathInfo, number: u64) -> Self {
+    pub(crate) fn new(connection: quinn::Connection, info: PathInfo, number: u64) -> Self {
         Self {
             connection,
             number,
-            kind: AtomicU8::new(path.kind.number()),
-            why: Mutex::new(path.why.clone()),
-            path,
+            kind: AtomicU8::new(info.kind as u8),
+            why: Mutex::new(info.why.clone()),
+            info,
             opened: Instant::now(),
             users: AtomicUsize::new(0),
             idle_since: Mutex::new(None),
@@ -92,14 +113,14 @@ impl Path {
     }
 
     pub(crate) fn kind(&self) -> PathKind {
-        PathKind::from_number(self.kind.load(Ordering::Relaxed)).unwrap_or(self.path.kind)
+        PathKind::from_number(self.kind.load(Ordering::Relaxed)).unwrap_or(self.info.kind)
     }
 
-    /// Sets the kind that the dialling peer reports. Whether a relay is in between, this node knows better.
+    /// Sets the kind that the dialling peer reports. A report that contradicts whether the path is relayed is ignored.
     pub(crate) fn set_kind(&self, kind: PathKind) {
-        let relayed = self.path.kind == PathKind::Relayed;
-        if !self.path.dialled && relayed == (kind == PathKind::Relayed) {
-            self.kind.store(kind.number(), Ordering::Relaxed);
+        let relayed = self.info.kind == PathKind::Relayed;
+        if !self.info.dialled && relayed == (kind == PathKind::Relayed) {
+            self.kind.store(kind as u8, Ordering::Relaxed);
             if !relayed && kind != PathKind::Punched {
                 *self.why.lock() = "the peer dialled".into();
             }
@@ -129,15 +150,20 @@ impl Path {
     /// Marks the path as suspect if there was no answer for too long, for example because a router changed its address.
     /// It stays in use while there is no better one, and recovers with the next packet. Returns whether it became
     /// suspect now.
-    pub(crate) fn detect_silence(&self, now: Instant, flow: [u64; 3]) -> bool {
+    pub(crate) fn detect_silence(&self, now: Instant, applications: Traffic) -> bool {
         let stats = self.connection.stats();
-        let (received, sent) = (stats.udp_rx.datagrams, stats.frame_tx);
-        // Traffic of applications uses the attached paths.
-        let [also_heard, also_asked, stream_frames] = if self.is_in_use() { flow } else { [0; 3] };
-        let received = received + also_heard;
-        // Only ack-eliciting frames count. Retransmissions count again, which can only delay the detection.
-        let ack_eliciting = sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
-        let ack_eliciting = ack_eliciting + also_asked;
+        // Applications send only over paths that are in use.
+        let applications = if self.is_in_use() {
+            applications
+        } else {
+            Traffic::default()
+        };
+        let stream_frames = applications.stream_frames;
+        let Traffic {
+            received,
+            ack_eliciting,
+            ..
+        } = applications.plus(&stats);
         let mut silence = self.silence.lock();
         if received != silence.received {
             *silence = Silence {
@@ -154,8 +180,8 @@ impl Path {
         let was_active = silent_for >= ACTIVE_PING_DELAY && stream_frames != silence.stream_frames;
         let is_idle = silent_for >= IDLE_PING_DELAY && !silence.has_idle_pinged;
         if self.is_in_use() && (was_active || is_idle) {
-            (silence.stream_frames, silence.has_idle_pinged) =
-                (stream_frames, silence.has_idle_pinged || is_idle);
+            silence.stream_frames = stream_frames;
+            silence.has_idle_pinged |= is_idle;
             self.ping();
         }
         if ack_eliciting == silence.ack_eliciting {
@@ -200,16 +226,11 @@ impl Path {
         if rank(self) != rank(other) {
             return rank(self) < rank(other);
         }
-        let newer = self.number > other.number;
-        let apart = if newer {
-            self.opened.duration_since(other.opened)
-        } else {
-            other.opened.duration_since(self.opened)
-        };
-        if self.path.dialled != other.path.dialled && apart <= SIMULTANEOUS_DIAL_WINDOW {
-            return self.path.dialled == (local < peer);
+        let apart = self.opened.max(other.opened) - self.opened.min(other.opened);
+        if self.info.dialled != other.info.dialled && apart <= SIMULTANEOUS_DIAL_WINDOW {
+            return self.info.dialled == (local < peer);
         }
-        newer
+        self.number > other.number
     }
 
     /// When it has to be closed, if it is unused.
@@ -225,8 +246,8 @@ impl Path {
     fn report(&self, changes: u64) -> PathReport {
         PathReport {
             kind: Some(self.kind()),
-            remote: Some(self.path.remote),
-            relay: self.path.relay,
+            remote: Some(self.info.remote),
+            relay: self.info.relay,
             rtt: Some(self.connection.rtt()),
             why: self.why.lock().clone(),
             changes,
@@ -254,27 +275,21 @@ impl Inner {
     }
 
     fn best(&self, local: NodeId, peer: NodeId) -> Option<&Arc<Path>> {
-        let mut paths = self.paths.iter();
-        let first = paths.next()?;
-        Some(
-            paths.fold(first, |best, path| match path.is_better_than(best, local, peer) {
-                true => path,
-                false => best,
-            }),
-        )
+        self.paths.iter().reduce(|best, path| {
+            if path.is_better_than(best, local, peer) {
+                path
+            } else {
+                best
+            }
+        })
     }
 
     /// Closes the oldest unused path. Returns whether there was one.
     pub(crate) fn evict_unused_path(&mut self, best: Option<&Arc<Path>>) -> bool {
-        let idle =
+        let is_unused =
             |path: &&Arc<Path>| !path.is_in_use() && best.is_none_or(|best| best.number != path.number);
-        let Some(oldest) = self
-            .paths
-            .iter()
-            .filter(idle)
-            .min_by_key(|path| path.number)
-            .cloned()
-        else {
+        // The paths are in the order of their numbers.
+        let Some(oldest) = self.paths.iter().find(is_unused) else {
             return false;
         };
         oldest.connection.close(code::UNUSED, b"");

@@ -114,7 +114,7 @@ async fn add_path(
     contact: &Contact<QuicAddress>,
     kind: PathKind,
 ) -> Arc<Path> {
-    let config = &from.peers.setup.path;
+    let config = &from.peers.path_config;
     let dialled = dial::connect(&from.state, config, &contact.address, Some(contact.id)).await;
     let (connection, _) = dialled.unwrap();
     let remote = contact.address.sockets()[0];

@@ -34,7 +34,7 @@ pub(crate) struct Window {
 }
 
 impl Windows {
-    /// The windows of another peer.
+    /// The windows of a new peer, with the same total.
     pub(crate) fn for_new_peer(&self) -> Self {
         Self {
             per_peer: Arc::default(),

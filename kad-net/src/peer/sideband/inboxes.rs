@@ -1,11 +1,13 @@
-//! Received packets of connections that change their path, sorted by endpoint.
+//! The receive queues of virtual sockets, one for each endpoint.
 //!
-//! Connection ids of these endpoints have the first bit set, all others have it clear.
+//! A connection id of such an endpoint begins with its 16-bit number, whose first bit is set. The ids of the DHT transport
+//! have that bit clear.
 
 use std::collections::{HashMap, VecDeque};
+use std::io;
 use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -27,7 +29,7 @@ const MAX_CLIENTS: usize = 1024;
 /// Time without an answer that counts as an outage, and not as packet loss at a busy relay.
 const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 
-/// The first bit of these connection ids.
+/// The first bit of every endpoint number.
 const ENDPOINT_BIT: u16 = 1 << 15;
 
 /// The number of the endpoint for inbound connections.
@@ -36,7 +38,7 @@ pub(crate) const SERVER_ENDPOINT: u16 = ENDPOINT_BIT;
 /// The bit of long headers, which only handshakes have.
 pub(crate) const LONG_HEADER: u8 = 0x80;
 
-/// The endpoint of a packet; `None` if its connection is bound to one path.
+/// The endpoint of a packet; `None` if it is for the DHT transport.
 fn endpoint_of(packet: &[u8]) -> Option<u16> {
     // RFC 9000, section 17: the connection id follows the first byte, in long headers after the version and a length.
     let id = match packet.first()? & (LONG_HEADER | FIXED_BIT) {
@@ -51,15 +53,15 @@ fn endpoint_of(packet: &[u8]) -> Option<u16> {
 /// The inboxes of all endpoints.
 pub(crate) struct Inboxes {
     counters: Arc<SocketCounters>,
-    pub(crate) accepting: Arc<Inbox>,
-    pub(crate) dialled: Mutex<HashMap<u16, Arc<Inbox>>>,
+    pub(crate) server: Arc<Inbox>,
+    dialled: Mutex<HashMap<u16, Arc<Inbox>>>,
 }
 
 impl Inboxes {
     pub(crate) fn new(counters: Arc<SocketCounters>) -> Self {
         Self {
             counters,
-            accepting: Arc::default(),
+            server: Arc::default(),
             dialled: Mutex::default(),
         }
     }
@@ -80,7 +82,7 @@ impl Inboxes {
             return false;
         }
         let inbox = match number {
-            SERVER_ENDPOINT => Some(self.accepting.clone()),
+            SERVER_ENDPOINT => Some(self.server.clone()),
             _ => self.dialled.lock().get(&number).cloned(),
         };
         let Some(inbox) = inbox else {
@@ -95,26 +97,29 @@ impl Inboxes {
     }
 
     /// Creates an inbox with an unused number.
-    pub(crate) fn open(&self) -> Option<(u16, Arc<Inbox>)> {
+    pub(crate) fn open(&self) -> io::Result<(u16, Arc<Inbox>)> {
         let mut dialled = self.dialled.lock();
-        let number = (1..ENDPOINT_BIT)
-            .map(|n| ENDPOINT_BIT | n)
-            .find(|n| !dialled.contains_key(n))?;
-        let inbox = Arc::<Inbox>::default();
-        dialled.insert(number, inbox.clone());
-        Some((number, inbox))
+        let mut numbers = SERVER_ENDPOINT + 1..=u16::MAX;
+        let number = numbers
+            .find(|n| !dialled.contains_key(n))
+            .ok_or(io::ErrorKind::QuotaExceeded)?;
+        Ok((number, dialled.entry(number).or_default().clone()))
+    }
+
+    pub(crate) fn close(&self, number: u16) {
+        self.dialled.lock().remove(&number);
     }
 }
 
 /// Received packets of one endpoint.
 #[derive(Default)]
-pub(crate) struct Inbox(pub(crate) Mutex<Queue>);
+pub(crate) struct Inbox(Mutex<Queue>);
 
 #[derive(Default)]
-pub(crate) struct Queue {
-    pub(crate) batches: VecDeque<Batch>,
-    pub(crate) bytes: usize,
-    pub(crate) waker: Option<Waker>,
+struct Queue {
+    batches: VecDeque<Batch>,
+    bytes: usize,
+    waker: Option<Waker>,
     clients: HashMap<SocketAddr, Client>,
 }
 
@@ -134,7 +139,37 @@ struct Client {
 }
 
 impl Inbox {
-    /// Returns whether there was room.
+    /// Passes up to `limit` batches to `receive`, each with its index. Returns their number, once there is one.
+    pub(crate) fn poll_receive(
+        &self,
+        cx: &Context<'_>,
+        limit: usize,
+        mut receive: impl FnMut(usize, Batch),
+    ) -> Poll<usize> {
+        let queue = &mut *self.0.lock();
+        let count = limit.min(queue.batches.len());
+        if count == 0 {
+            queue.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        for (index, batch) in queue.batches.drain(..count).enumerate() {
+            queue.bytes -= batch.datagrams.len();
+            receive(index, batch);
+        }
+        Poll::Ready(count)
+    }
+
+    /// Records a packet to a client, to detect outages.
+    pub(crate) fn on_sent(&self, to: SocketAddr) {
+        let clients = &mut self.0.lock().clients;
+        if clients.len() >= MAX_CLIENTS && !clients.contains_key(&to) {
+            clients.clear();
+        }
+        let (client, now) = (clients.entry(to).or_default(), Instant::now());
+        client.unanswered.get_or_insert((now, now)).1 = now;
+    }
+
+    /// Returns `false` if the queue is full.
     fn push(&self, from: SocketAddr, batch: &[u8], stride: usize, ecn: Option<EcnCodepoint>) -> bool {
         let mut queue = self.0.lock();
         if queue.bytes + batch.len() > MAX_QUEUED_BYTES {
@@ -176,14 +211,6 @@ impl Queue {
             client.outages += 1;
         }
         numbered(from, client.outages)
-    }
-
-    pub(crate) fn on_sent(&mut self, to: SocketAddr) {
-        if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&to) {
-            self.clients.clear();
-        }
-        let (client, now) = (self.clients.entry(to).or_default(), Instant::now());
-        client.unanswered.get_or_insert((now, now)).1 = now;
     }
 }
 

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use super::packet::{PunchKey, Side};
 use crate::mutex::Mutex;
 use crate::nat::relay::SessionId;
+use crate::quic::address::canonical;
 use crate::quic::counters::Count;
 
 /// Circuits with expected hole-punching packets; at most one for each route.
@@ -29,7 +30,7 @@ struct Entry {
     /// The end that sends them.
     peer: Side,
     events: mpsc::Sender<PunchEvent>,
-    /// The source of the latest one.
+
     last_source: Option<SocketAddr>,
 }
 
@@ -66,20 +67,22 @@ impl Drop for PunchReceiver {
 }
 
 impl PunchTable {
-    pub(crate) fn begin(
-        this: &Arc<Self>,
+    /// Receives the hole-punching packets of the other end of a circuit, from any address. `side` is that of this node.
+    /// `None` if too many are expected, or those of this circuit already.
+    pub(crate) fn expect(
+        self: &Arc<Self>,
         session: SessionId,
         key: PunchKey,
-        own: Side,
+        side: Side,
     ) -> Option<PunchReceiver> {
         let (sender, events) = mpsc::channel(MAX_QUEUED_PUNCHES);
-        let mut entries = this.entries.lock();
+        let mut entries = self.entries.lock();
         if entries.len() >= MAX_PUNCH_RECEIVERS || entries.contains_key(&session) {
             return None;
         }
         let entry = Entry {
             key,
-            peer: own.other(),
+            peer: side.other(),
             events: sender,
             last_source: None,
         };
@@ -88,11 +91,11 @@ impl PunchTable {
         Some(PunchReceiver {
             session,
             events,
-            table: this.clone(),
+            table: self.clone(),
         })
     }
 
-    /// Handles one packet and returns how it counts.
+    /// Handles one packet. Returns the counter to increment.
     pub(crate) fn take(&self, session: SessionId, mac: [u8; 8], from: SocketAddr) -> Count {
         let mut entries = self.entries.lock();
         match entries.get_mut(&session) {
@@ -113,7 +116,7 @@ impl PunchTable {
             .entries
             .lock()
             .values()
-            .filter(|entry| entry.last_source == Some(from))
+            .filter(|entry| entry.last_source == Some(canonical(from)))
         {
             // If the queue is full, both ends dial, and one connection stays.
             let _ = entry.events.try_send(PunchEvent::Handshake);

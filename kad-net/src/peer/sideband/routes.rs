@@ -1,7 +1,7 @@
 //! Routes through relays. quinn sees the other end as an ordinary peer with a virtual address.
 //!
 //! ```text
-//!   quinn ─ to a virtual address ─► Carrier ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
+//!   quinn ─ to a virtual address ─► VirtualSocket ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
 //! ```
 //!
 //! Packets to a virtual address leave in RELAY packets, and those of the other end arrive from that address. So QUIC
@@ -11,7 +11,7 @@
 //! UDP sockets neither accept packets from them nor send any there.
 
 use std::collections::HashMap;
-use std::fmt;
+
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -29,13 +29,12 @@ const OWN_HOST: u128 = 1;
 /// The port of all virtual addresses.
 const VIRTUAL_PORT: u16 = 1;
 
-/// The address of the peer for each endpoint that dials a connection which changes its path.
+/// The constant address at which a dialled application connection sees its peer, on every path.
 pub(crate) const PEER_ADDRESS: SocketAddr = SocketAddr::new(
     IpAddr::V6(Ipv6Addr::from_bits(VIRTUAL_PREFIX | OWN_HOST)),
     VIRTUAL_PORT,
 );
 
-/// The routes through relays.
 #[derive(Default)]
 pub(crate) struct RouteTable {
     random: RandomState,
@@ -54,6 +53,7 @@ struct Inner {
 /// A route to one peer through a relay, until it is dropped.
 pub(crate) struct Route {
     virtual_address: SocketAddr,
+    relay_address: SocketAddr,
     routes: Arc<RouteTable>,
 }
 
@@ -62,13 +62,9 @@ impl Route {
     pub(crate) const fn virtual_address(&self) -> SocketAddr {
         self.virtual_address
     }
-}
 
-impl fmt::Debug for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Route")
-            .field("virtual_address", &self.virtual_address)
-            .finish_non_exhaustive()
+    pub(crate) const fn relay_address(&self) -> SocketAddr {
+        self.relay_address
     }
 }
 
@@ -82,16 +78,17 @@ impl Drop for Route {
 }
 
 impl RouteTable {
-    pub(crate) fn route(this: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
+    /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this circuit exists.
+    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
         let key = (canonical(relay), session);
-        let mut inner = this.inner.lock();
+        let mut inner = self.inner.lock();
         if inner.circuits.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&key) {
             return None;
         }
         let virtual_address = loop {
             // A keyed hash of a counter, which cannot be predicted without the key.
             inner.counter += 1;
-            let host = u128::from(this.random.hash_one(inner.counter));
+            let host = u128::from(self.random.hash_one(inner.counter));
             let virtual_address =
                 SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX | host), VIRTUAL_PORT));
             if host > OWN_HOST && !inner.circuits.contains_key(&virtual_address) {
@@ -103,7 +100,8 @@ impl RouteTable {
         drop(inner);
         Some(Route {
             virtual_address,
-            routes: this.clone(),
+            relay_address: key.0,
+            routes: self.clone(),
         })
     }
 

@@ -7,7 +7,7 @@ use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::routes::MAX_ROUTES;
+use super::routes::{MAX_ROUTES, Route};
 use super::*;
 use crate::nat::relay::{Action, Event, RelayConfig};
 use crate::peer::Hooks;
@@ -106,7 +106,14 @@ impl RelayedPair {
 
     fn routes(&self) -> [Route; 2] {
         let relay = address(&self.relay);
-        [0, 1].map(|end| self.ends[end].peers.sideband.route(relay, self.session).unwrap())
+        [0, 1].map(|end| {
+            self.ends[end]
+                .peers
+                .sideband
+                .routes
+                .add(relay, self.session)
+                .unwrap()
+        })
     }
 }
 
@@ -118,7 +125,7 @@ async fn a_connection_through_a_relay_is_end_to_end_and_carries_a_mebibyte_each_
     let protocol = Protocol::new("test/echo").unwrap();
     let listener = other.listen(protocol.clone()).unwrap();
     let endpoint = one.peers.relayed_endpoint().unwrap();
-    let application = one.peers.setup.path.clone();
+    let application = one.peers.path_config.clone();
     let connecting = endpoint.connect_with(application, to.virtual_address(), tls::SERVER_NAME);
     let connection = soon(connecting.unwrap()).await.unwrap();
     assert_eq!(tls::peer_id(&connection), Some(other.id));
@@ -245,12 +252,14 @@ async fn a_hole_punching_packet_counts_only_with_the_mac_of_the_peer_and_while_i
     let mut punches = one
         .peers
         .sideband
-        .await_punches(session, key.clone(), Side::Initiator)
+        .punches
+        .expect(session, key.clone(), Side::Initiator)
         .unwrap();
     assert!(
         one.peers
             .sideband
-            .await_punches(session, key.clone(), Side::Initiator)
+            .punches
+            .expect(session, key.clone(), Side::Initiator)
             .is_none()
     );
     let good = Packet::Punch {
@@ -376,7 +385,8 @@ async fn virtual_addresses_are_neither_accepted_nor_used_on_udp_sockets() {
     let node = node(2, [127, 0, 0, 2]);
     let sideband = &node.peers.sideband;
     let route = sideband
-        .route(([127, 0, 0, 1], 4000).into(), SessionId(1))
+        .routes
+        .add(([127, 0, 0, 1], 4000).into(), SessionId(1))
         .unwrap();
     let socket = Socket::open(([127, 0, 0, 1], 0).into()).unwrap();
     let alive = node.state.tasks.token().unwrap();
@@ -414,19 +424,19 @@ async fn routes_are_limited_and_unpredictable() {
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
     let [sideband, other_sideband] = [&one.peers.sideband, &other.peers.sideband];
     let mut routes: Vec<_> = (0..MAX_ROUTES as u64)
-        .map(|n| sideband.route(relay, SessionId(n)).unwrap())
+        .map(|n| sideband.routes.add(relay, SessionId(n)).unwrap())
         .collect();
-    assert!(sideband.route(relay, SessionId(1000)).is_none(), "full");
+    assert!(sideband.routes.add(relay, SessionId(1000)).is_none(), "full");
     routes.pop();
     assert!(
-        sideband.route(relay, SessionId(3)).is_none(),
+        sideband.routes.add(relay, SessionId(3)).is_none(),
         "one route for each session"
     );
     assert!(
-        sideband.route(relay, SessionId(1000)).is_some(),
+        sideband.routes.add(relay, SessionId(1000)).is_some(),
         "there is room again"
     );
-    let same = other_sideband.route(relay, SessionId(0)).unwrap();
+    let same = other_sideband.routes.add(relay, SessionId(0)).unwrap();
     assert_ne!(same.virtual_address(), routes[0].virtual_address());
     assert!(
         routes
@@ -439,7 +449,7 @@ async fn routes_are_limited_and_unpredictable() {
 async fn queued_relayed_datagrams_are_limited() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
-    let _route = node.peers.sideband.route(relay, SessionId(1)).unwrap();
+    let _route = node.peers.sideband.routes.add(relay, SessionId(1)).unwrap();
     // A QUIC packet for the endpoint of applications, of 1 KiB.
     let datagram = [&[0x40, 0x80, 0][..], &[0; 1021]].concat();
     let packet = [&[2][..], &1u64.to_be_bytes(), &datagram].concat();
@@ -457,7 +467,7 @@ async fn queued_relayed_datagrams_are_limited() {
 async fn relayed_peers_do_not_share_the_connection_limit_of_one_host() {
     let node = node(2, [127, 0, 0, 2]);
     let relay = SocketAddr::from(([127, 0, 0, 1], 4000));
-    let route = node.peers.sideband.route(relay, SessionId(1)).unwrap();
+    let route = node.peers.sideband.routes.add(relay, SessionId(1)).unwrap();
     // All virtual addresses lie in one /64, for which real peers share a few connections.
     assert!(node.state.source(route.virtual_address().ip()).is_unknown());
     assert!(!node.state.source("2001:db8::1".parse().unwrap()).is_unknown());

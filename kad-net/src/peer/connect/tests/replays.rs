@@ -129,7 +129,8 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
             .one
             .peers
             .sideband
-            .await_punches(session, key, Side::Initiator)
+            .punches
+            .expect(session, key, Side::Initiator)
             .is_some()
     })
     .await;

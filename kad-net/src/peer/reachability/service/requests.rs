@@ -1,11 +1,14 @@
 //! Answers requests of other nodes about NAT traversal.
 
-use super::{Completion, MAX_PENDING_REQUESTS, REQUEST_TIMEOUT, Service, connection};
+use bytes::Bytes;
+use kad_core::NodeId;
+
+use super::{Completion, Service, connection};
 use crate::Reply as _;
 use crate::mutex::Mutex;
-use crate::nat::agent::{Response, delegated};
-use crate::peer::reachability::circuits::{CircuitOffer, RelayNotification, begin};
-use crate::peer::reachability::client::ask;
+use crate::nat::agent::{NoAnswer, Response, delegated};
+use crate::peer::reachability::circuits::{Circuit, CircuitInfo};
+use crate::peer::reachability::client::{REQUEST_TIMEOUT, ask};
 use crate::peer::sideband::Side;
 use crate::quic::pool::InUse;
 use crate::quic::state::Request;
@@ -17,37 +20,58 @@ impl Service {
     pub(super) fn on_inbound(&mut self, inbound: Request) {
         match ReachRequest::decode(&inbound.frame, self.agent.scope()) {
             Ok(request) if request.depends_on_address() && inbound.reply.link.link().has_moved() => {
-                self.answer(
-                    inbound,
-                    &request,
-                    &ReachAnswer::Refused(ReachRefusal::AddressChanged),
-                );
+                self.refuse(inbound, &request, ReachRefusal::AddressChanged);
             }
             Ok(request) => self.on_request(inbound, &request),
             Err(error) => self.reply(inbound, ReachAnswer::refusal(ReachRefusal::of_error(&error)).ok()),
         }
     }
 
+    /// Handles requests about circuits that end at this node, and passes all others to the agent.
     fn on_request(&mut self, inbound: Request, request: &ReachRequest) {
         let link = inbound.reply.link.clone();
-        let peer = link.link().peer;
-        let sessions = &self.network.reach.sessions;
-        let answer = match *request {
-            ReachRequest::Incoming { .. } => self.on_incoming(&link, request),
-            ReachRequest::Go { session, .. } if !sessions.has(peer, session) => Err(ReachRefusal::NoSession),
-            ReachRequest::Go { session, wait } => {
-                let go = RelayNotification::Go {
-                    relay: peer,
+        let find_circuit = |session| self.network.circuits.find(link.link().peer, session);
+        let result = match *request {
+            ReachRequest::Incoming {
+                session,
+                from,
+                from_host,
+                seen,
+                limits,
+            } => {
+                let info = CircuitInfo {
                     session,
-                    wait,
+                    peer: from,
+                    side: Side::Responder,
+                    peer_host: from_host,
+                    seen,
+                    limits,
                 };
-                let queued = sessions.arrive(go).then_some(ReachAnswer::Done);
-                queued.ok_or(ReachRefusal::Busy)
+                self.accept_circuit(&link, info)
             }
-            ReachRequest::Close { session } if sessions.end(peer, session) => Ok(ReachAnswer::Done),
+            ReachRequest::Go { session, wait } => find_circuit(session)
+                .map(|circuit| circuit.on_start_signal(wait))
+                .ok_or(ReachRefusal::NoSession),
+            ReachRequest::Close { session } if let Some(circuit) = find_circuit(session) => {
+                circuit.on_closed_by_relay();
+                Ok(())
+            }
             _ => return self.ask_agent(inbound, request),
         };
-        self.answer(inbound, request, &answer.unwrap_or_else(ReachAnswer::Refused));
+        match result {
+            Ok(()) => self.answer(inbound, request, &ReachAnswer::Done),
+            Err(refusal) => self.refuse(inbound, request, refusal),
+        }
+    }
+
+    /// Accepts a circuit that a peer has opened, if this node has a reservation at its relay.
+    fn accept_circuit(&self, link: &InUse, info: CircuitInfo) -> Result<(), ReachRefusal> {
+        if !self.relays.contains_key(&link.link().peer) {
+            return Err(ReachRefusal::NoReservation);
+        }
+        let circuit = Circuit::register(&self.network, link, info).ok_or(ReachRefusal::Full)?;
+        circuit.hold_for_handshake();
+        Ok(())
     }
 
     fn ask_agent(&mut self, inbound: Request, request: &ReachRequest) {
@@ -72,81 +96,45 @@ impl Service {
             Response::AskTarget {
                 target,
                 request: dial_back,
-            } => {
-                self.delegate(inbound, request.clone(), target, dial_back);
-            }
+            } => self.delegate(inbound, request.clone(), target, dial_back),
         }
         self.perform(out);
     }
 
-    /// Asks the target, and reports to the client whether it probes.
-    fn delegate(
-        &self,
-        inbound: Request,
-        request: ReachRequest,
-        target: kad_core::NodeId,
-        dial_back: ReachRequest,
-    ) {
-        if self.pending.len() >= MAX_PENDING_REQUESTS {
-            return self.answer(inbound, &request, &ReachAnswer::Refused(ReachRefusal::Busy));
+    /// Asks the target to probe the client, and reports to the client whether it does.
+    fn delegate(&self, inbound: Request, request: ReachRequest, target: NodeId, dial_back: ReachRequest) {
+        if self.is_full() {
+            return self.refuse(inbound, &request, ReachRefusal::Busy);
         }
         let (network, link) = (self.network.clone(), self.network.transport.pool.open(&target));
         self.pending.push(Box::pin(async move {
             let answer = match link {
                 Some(link) => ask(&network, &link, &dial_back, REQUEST_TIMEOUT).await,
-                None => Err(crate::nat::agent::NoAnswer::Silent),
+                None => Err(NoAnswer::Silent),
             };
             if let Ok(frame) = delegated(&answer).encode(&request) {
                 inbound.reply.send(frame).await;
             }
-            Completion::Answered {
+            Some(Completion {
                 peer: target,
                 request: dial_back,
                 answer,
-                new: None,
-            }
+                link: None,
+            })
         }));
     }
 
-    /// A relay reports a circuit to this node.
-    fn on_incoming(&self, link: &InUse, request: &ReachRequest) -> Result<ReachAnswer, ReachRefusal> {
-        let &ReachRequest::Incoming {
-            session,
-            from,
-            from_host,
-            seen,
-            limits,
-        } = request
-        else {
-            return Err(ReachRefusal::Unsupported);
-        };
-        if !self.relays.contains_key(&link.link().peer) {
-            return Err(ReachRefusal::NoReservation);
-        }
-        let offer = CircuitOffer {
-            session,
-            peer: from,
-            side: Side::Responder,
-            peer_host: from_host,
-            seen,
-            limits,
-        };
-        let opened = begin(&self.network, link, &offer).ok_or(ReachRefusal::Full)?;
-        let queued = self
-            .network
-            .reach
-            .sessions
-            .arrive(RelayNotification::Session(opened));
-        queued.then_some(ReachAnswer::Done).ok_or(ReachRefusal::Busy)
+    fn refuse(&self, inbound: Request, request: &ReachRequest, refusal: ReachRefusal) {
+        self.answer(inbound, request, &ReachAnswer::Refused(refusal));
     }
 
-    fn answer(&self, inbound: Request, asked: &ReachRequest, answer: &ReachAnswer) {
-        self.reply(inbound, answer.encode(asked).ok());
+    fn answer(&self, inbound: Request, request: &ReachRequest, answer: &ReachAnswer) {
+        self.reply(inbound, answer.encode(request).ok());
     }
 
     /// Sends an answer on a task of its own, as the peer may read slowly. The limit on requests bounds the number of
     /// tasks.
-    fn reply(&self, inbound: Request, frame: Option<bytes::Bytes>) {
+    fn reply(&self, inbound: Request, frame: Option<Bytes>) {
         let (alive, Some(frame)) = (self.alive.clone(), frame) else {
             return;
         };

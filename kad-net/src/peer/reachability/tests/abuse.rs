@@ -227,7 +227,7 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     })
     .await;
     drop(link);
-    let offer = |session| crate::peer::reachability::circuits::CircuitOffer {
+    let offer = |session| CircuitInfo {
         session: crate::nat::relay::SessionId(session),
         peer: key(133).node_id(),
         side: crate::peer::sideband::Side::Responder,
@@ -237,11 +237,9 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     };
     let link = subject.state.pool.open(&relay.contact.id).unwrap();
     let mut opened: Vec<_> = (0..20)
-        .filter_map(|session| {
-            crate::peer::reachability::circuits::begin(&subject.peers, &link, &offer(session))
-        })
+        .filter_map(|session| Circuit::register(&subject.peers, &link, offer(session)))
         .collect();
     assert_eq!(opened.len(), 8);
     opened.pop();
-    assert!(crate::peer::reachability::circuits::begin(&subject.peers, &link, &offer(30)).is_some());
+    assert!(Circuit::register(&subject.peers, &link, offer(30)).is_some());
 }

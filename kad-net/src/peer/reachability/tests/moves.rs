@@ -7,7 +7,7 @@ use tokio::net::UdpSocket;
 
 use super::*;
 use crate::Reply;
-use crate::peer::reachability::circuits::{meet, open};
+
 use crate::wire::reach::ReachRefusal;
 
 /// What an on-path attacker does with the QUIC packets of a client.
@@ -166,9 +166,9 @@ impl Topology {
         }
     }
 
-    async fn open(&self) -> Opened {
+    async fn open(&self) -> Arc<Circuit> {
         let relay = self.relay.local();
-        soon(open(&self.other.peers, &relay, self.client.id))
+        soon(Circuit::open(&self.other.peers, &relay, self.client.id))
             .await
             .unwrap()
     }
@@ -193,7 +193,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         router,
         ..
     } = &topology;
-    let mut arrivals = client.reach().sessions.intercept();
+    let mut arrivals = client.peers.circuits.intercept();
     let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
     let (genuine, victim) = (router.address(), router.victim.local_addr().unwrap());
@@ -225,7 +225,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
         [genuine],
         "it would be told to others"
     );
-    let _met = soon(meet(&other.peers, &opened)).await;
+    let _met = soon(opened.request_round()).await;
     eventually("a victim has got what was the client's", || {
         // Others receive the proven address, or none while the client has to connect again.
         assert!(
@@ -254,7 +254,7 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     .await;
     // A peer that opens a session meanwhile is given no other host.
     let second = topology.open().await;
-    assert_eq!(second.peer_host, genuine.ip());
+    assert_eq!(second.info.peer_host, genuine.ip());
 
     router.spoof(Spoofing::None);
     // The honest connection goes on.
@@ -308,14 +308,14 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
         router,
         ..
     } = &topology;
-    let mut arrivals = client.reach().sessions.intercept();
+    let mut arrivals = client.peers.circuits.intercept();
     let opened = topology.open().await;
     let arrived = arrival(&mut arrivals).await;
     for n in [226, 227, 228] {
         router.rebind(n).await;
-        let second = soon(open(&client.peers, &router.contact(relay), other.id)).await;
+        let second = soon(Circuit::open(&client.peers, &router.contact(relay), other.id)).await;
         let second = second.expect("it connects again and repeats its request");
-        assert_eq!(second.seen, router.address());
+        assert_eq!(second.info.seen, router.address());
         assert_eq!(topology.link_at_relay().link().at, router.address());
         // The session that was there before goes on.
         let relayed_before = client.quic_stats().socket.relayed;
@@ -326,14 +326,14 @@ async fn a_peer_that_moves_connects_again_and_keeps_its_sessions() {
         })
         .await;
     }
-    let over = tokio::time::timeout(Duration::from_secs(2), arrived.over());
+    let over = tokio::time::timeout(Duration::from_secs(2), arrived.closed());
     assert!(over.await.is_err(), "the session ended with the old connection");
 }
 
 #[tokio::test]
 async fn a_session_end_follows_its_peer_without_a_request() {
     let topology = Topology::new(230).await;
-    let mut arrivals = topology.client.reach().sessions.intercept();
+    let mut arrivals = topology.client.peers.circuits.intercept();
     let opened = topology.open().await;
     let _arrived = arrival(&mut arrivals).await;
     topology.router.rebind(236).await;

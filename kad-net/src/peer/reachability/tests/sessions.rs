@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::nat::relay::RelayConfig;
-use crate::peer::reachability::circuits::{RelayError, RelayNotification, meet, open};
+use crate::peer::reachability::circuits::RelayError;
 use crate::peer::sideband::Side;
 use crate::wire::reach::ReachRefusal;
 
@@ -29,23 +29,32 @@ async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>
 #[tokio::test]
 async fn two_that_cannot_be_dialled_meet_at_a_relay() {
     let [relay, one, other] = relay_and_clients(91, RelayConfig::default()).await;
-    let mut arrivals = other.reach().sessions.intercept();
-    let opened = soon(open(&one.peers, &relay.local(), other.local().id))
+    let mut arrivals = other.peers.circuits.intercept();
+    let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
-    assert_eq!(opened.session, arrived.session);
-    assert_eq!((opened.peer, arrived.peer), (other.local().id, one.local().id));
-    assert_eq!((opened.side, arrived.side), (Side::Initiator, Side::Responder));
+    assert_eq!(opened.info.session, arrived.info.session);
+    assert_eq!(
+        (opened.info.peer, arrived.info.peer),
+        (other.local().id, one.local().id)
+    );
+    assert_eq!(
+        (opened.info.side, arrived.info.side),
+        (Side::Initiator, Side::Responder)
+    );
     assert_eq!(
         (opened.relay, arrived.relay),
         (relay.local().id, relay.local().id)
     );
     let (one_at, other_at) = (socket_of(&one), socket_of(&other));
-    assert_eq!((opened.seen, opened.peer_host), (one_at, other_at.ip()));
-    assert_eq!((arrived.seen, arrived.peer_host), (other_at, one_at.ip()));
-    assert_eq!(opened.limits, arrived.limits);
-    assert_eq!(opened.limits.bytes, RelayConfig::default().session_bytes);
+    assert_eq!((opened.info.seen, opened.info.peer_host), (one_at, other_at.ip()));
+    assert_eq!(
+        (arrived.info.seen, arrived.info.peer_host),
+        (other_at, one_at.ip())
+    );
+    assert_eq!(opened.info.limits, arrived.info.limits);
+    assert_eq!(opened.info.limits.bytes, RelayConfig::default().session_bytes);
 
     // What one sends to the virtual address comes to the other.
     one.peers
@@ -66,7 +75,7 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
         network_report.relays.len() == 1
     })
     .await;
-    let session = opened.session;
+    let session = opened.info.session;
     for request in [ReachRequest::Meet { session }, ReachRequest::Close { session }] {
         let answer = request_once(&outsider, &relay.local(), &request).await;
         match request {
@@ -77,26 +86,21 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
     assert_eq!(relay.quic_stats().relay.sessions, 1);
 
     // Both are notified once of when to start hole punching.
-    let wait = soon(meet(&one.peers, &opened)).await.unwrap();
-    let signal = soon(arrivals.recv()).await;
-    let Some(RelayNotification::Go {
-        session,
-        wait: others,
-        ..
-    }) = signal
-    else {
-        panic!("no GO: {signal:?}");
-    };
-    assert_eq!(session, opened.session);
+    let wait = soon(opened.request_round()).await.unwrap();
+    let signalled = other.peers.circuits.find(relay.local().id, opened.info.session);
+    assert!(signalled.is_some_and(|circuit| Arc::ptr_eq(&circuit, &arrived)));
+    let others = soon(arrived.take_start_signals().unwrap().recv())
+        .await
+        .expect("a GO");
     assert!(wait < Duration::from_millis(500) && others < Duration::from_millis(500));
     assert_eq!(
-        soon(meet(&one.peers, &opened)).await,
+        soon(opened.request_round()).await,
         Err(RelayError::Refused(ReachRefusal::Busy))
     );
 
     // Closing it at one end closes it for both.
     drop(opened);
-    soon(arrived.over()).await;
+    soon(arrived.closed()).await;
     eventually("it is gone", || relay.quic_stats().relay.sessions == 0).await;
 }
 
@@ -107,13 +111,13 @@ async fn a_session_whose_time_is_over_is_so_at_both_ends() {
         ..RelayConfig::default()
     };
     let [relay, one, other] = relay_and_clients(94, limits).await;
-    let mut arrivals = other.reach().sessions.intercept();
-    let opened = soon(open(&one.peers, &relay.local(), other.local().id))
+    let mut arrivals = other.peers.circuits.intercept();
+    let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
-    soon(opened.over()).await;
-    soon(arrived.over()).await;
+    soon(opened.closed()).await;
+    soon(arrived.closed()).await;
     assert_eq!(relay.quic_stats().relay.sessions, 0);
 }
 
@@ -124,8 +128,8 @@ async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
         ..RelayConfig::default()
     };
     let [relay, one, other] = relay_and_clients(97, limits).await;
-    let mut arrivals = other.reach().sessions.intercept();
-    let opened = soon(open(&one.peers, &relay.local(), other.local().id))
+    let mut arrivals = other.peers.circuits.intercept();
+    let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
@@ -134,31 +138,31 @@ async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
             .sideband
             .send_relayed(opened.route.virtual_address(), &[0x40; 60]);
     }
-    soon(opened.over()).await;
-    soon(arrived.over()).await;
+    soon(opened.closed()).await;
+    soon(arrived.closed()).await;
     assert_eq!(relay.quic_stats().relay.forwarded, 1);
 }
 
 #[tokio::test]
 async fn the_end_of_one_end_or_of_the_relay_ends_a_session() {
     let [relay, one, other] = relay_and_clients(100, RelayConfig::default()).await;
-    let mut arrivals = other.reach().sessions.intercept();
-    let opened = soon(open(&one.peers, &relay.local(), other.local().id))
+    let mut arrivals = other.peers.circuits.intercept();
+    let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
     soon(one.close()).await;
-    soon(arrived.over()).await;
+    soon(arrived.closed()).await;
     drop(opened);
 
     let third = node(103, config(RoleChoice::Client));
-    let opened = soon(open(&third.peers, &relay.local(), other.local().id))
+    let opened = soon(Circuit::open(&third.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
     soon(relay.close()).await;
-    soon(opened.over()).await;
-    soon(arrived.over()).await;
+    soon(opened.closed()).await;
+    soon(arrived.closed()).await;
 }
 
 #[tokio::test]
@@ -166,28 +170,30 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
     let [relay, one, other] = relay_and_clients(104, RelayConfig::default()).await;
     let absent = key(200).node_id();
     assert_eq!(
-        soon(open(&one.peers, &relay.local(), absent)).await.unwrap_err(),
+        soon(Circuit::open(&one.peers, &relay.local(), absent))
+            .await
+            .unwrap_err(),
         RelayError::Refused(ReachRefusal::NoReservation)
     );
     assert_eq!(
-        soon(open(&one.peers, &relay.local(), one.local().id))
+        soon(Circuit::open(&one.peers, &relay.local(), one.local().id))
             .await
             .unwrap_err(),
         RelayError::Refused(ReachRefusal::Same)
     );
     // A peer has two with one other at a time, and others when those are over.
-    let _waiting = other.reach().sessions.intercept();
+    let _waiting = other.peers.circuits.intercept();
     let outsider = node(107, config(RoleChoice::Client));
     let mut opened = Vec::new();
     for _ in 0..2 {
         opened.push(
-            soon(open(&outsider.peers, &relay.local(), other.local().id))
+            soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
                 .await
                 .unwrap(),
         );
     }
     assert_eq!(
-        soon(open(&outsider.peers, &relay.local(), other.local().id))
+        soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
             .await
             .unwrap_err(),
         RelayError::Refused(ReachRefusal::Full)
@@ -195,7 +201,7 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
     drop(opened);
     eventually("they are gone", || relay.quic_stats().relay.sessions == 0).await;
     drop(
-        soon(open(&outsider.peers, &relay.local(), other.local().id))
+        soon(Circuit::open(&outsider.peers, &relay.local(), other.local().id))
             .await
             .unwrap(),
     );
@@ -204,13 +210,13 @@ async fn no_session_opens_to_a_peer_that_has_no_reservation_or_accepts_no_sessio
 #[tokio::test]
 async fn an_abandoned_session_is_closed_as_soon_as_it_opens() {
     let [relay, one, other] = relay_and_clients(108, RelayConfig::default()).await;
-    let mut arrivals = other.reach().sessions.intercept();
+    let mut arrivals = other.peers.circuits.intercept();
     let (relayed, to) = (relay.local(), other.local().id);
-    let mut opening = Box::pin(open(&one.peers, &relayed, to));
+    let mut opening = Box::pin(Circuit::open(&one.peers, &relayed, to));
     assert!(futures::poll!(&mut opening).is_pending());
     drop(opening);
     let arrived = arrival(&mut arrivals).await;
-    soon(arrived.over()).await;
+    soon(arrived.closed()).await;
 }
 
 #[tokio::test]
@@ -223,19 +229,19 @@ async fn declining_a_session_ends_it_for_the_initiator() {
     };
     let [relay, one, other] = relay_and_clients(160, many).await;
     // The most sessions that one relay may announce; none is accepted.
-    let _waiting = other.reach().sessions.intercept();
+    let _waiting = other.peers.circuits.intercept();
     let mut opened = Vec::new();
     for _ in 0..8 {
         opened.push(
-            soon(open(&one.peers, &relay.local(), other.local().id))
+            soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
                 .await
                 .unwrap(),
         );
     }
-    let ninth = soon(open(&one.peers, &relay.local(), other.local().id))
+    let ninth = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
-    soon(ninth.over()).await;
+    soon(ninth.closed()).await;
     eventually("only those are left that were taken", || {
         relay.quic_stats().relay.sessions == 8
     })
@@ -245,8 +251,8 @@ async fn declining_a_session_ends_it_for_the_initiator() {
 #[tokio::test]
 async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
     let [relay, one, other] = relay_and_clients(181, RelayConfig::default()).await;
-    let mut arrivals = other.reach().sessions.intercept();
-    let opened = soon(open(&one.peers, &relay.local(), other.local().id))
+    let mut arrivals = other.peers.circuits.intercept();
+    let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
         .await
         .unwrap();
     let arrived = arrival(&mut arrivals).await;
@@ -258,5 +264,5 @@ async fn a_client_that_releases_its_reservation_keeps_its_sessions() {
     eventually("it came through", || other.quic_stats().socket.relayed == 1).await;
     assert_eq!(relay.quic_stats().relay.sessions, 1);
     drop(opened);
-    soon(arrived.over()).await;
+    soon(arrived.closed()).await;
 }

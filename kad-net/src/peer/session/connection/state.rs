@@ -5,20 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt;
-use quinn::{SendDatagramError, StoppedError, StreamId, VarInt};
+use futures::future::OptionFuture;
+use quinn::{StoppedError, StreamId, VarInt};
 use tokio::sync::mpsc::OwnedPermit;
 use tokio::sync::{Semaphore, watch};
 
-use super::stream::Stream;
-use super::{Connection, ConnectionError, DatagramError, Handle, Protocol};
+use super::{Connection, ConnectionError, Handle, Protocol};
 use crate::mutex::Mutex;
 use crate::peer::session::accept;
-use crate::peer::session::header::{Answer, ConnectionId, Header};
-use crate::peer::session::{Path, PeerSession, Window, ended_with, wait_for_path};
+use crate::peer::session::header::{Answer, ConnectionId, Header, read_array};
+use crate::peer::session::{Path, PeerSession, Window, wait_for_path};
 use crate::peer::virtual_socket::MigratingEndpoint;
-use crate::peer::waiting::maybe;
+
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
 
@@ -38,19 +37,19 @@ pub(crate) struct ConnectionState {
     pub(crate) protocol: Protocol,
     /// Whether this node opened it.
     pub(crate) dialled: bool,
-    /// Whether the peer has known this connection. A question about it could otherwise overtake the request for it.
+    /// Whether the peer has accepted this connection. KNOWN is sent only afterwards, as it could overtake CONNECT.
     pub(crate) is_accepted: AtomicBool,
     pub(crate) session: Arc<PeerSession>,
     ended: watch::Sender<Option<ConnectionError>>,
     /// Set after its handshake.
     quic: watch::Sender<Option<quinn::Connection>>,
-    /// Permits for streams of this end.
-    stream_permits: Arc<Semaphore>,
-    /// Completely read streams of which the peer's node does not know that yet.
+
+    pub(super) stream_permits: Arc<Semaphore>,
+    /// Streams that were read to their end, and whose report the peer has not acknowledged yet.
     unreported: watch::Sender<usize>,
     /// Streams that were shut down and that the peer's application has not read to the end, and whether they have data.
     undelivered: watch::Sender<HashMap<u64, bool>>,
-    /// Whether one of them was lost.
+    /// Whether one of them was given up with data in it.
     has_lost_data: AtomicBool,
     /// The flow-control window of the connection.
     window: Mutex<Window>,
@@ -79,9 +78,15 @@ impl ConnectionState {
         })
     }
 
-    /// The reason of its end.
-    pub(crate) fn ended(&self) -> watch::Receiver<Option<ConnectionError>> {
-        self.ended.subscribe()
+    /// Waits for the end of the connection. Returns the reason.
+    pub(crate) async fn closed(&self) -> ConnectionError {
+        let mut ended = self.ended.subscribe();
+        let reason = ended
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|reason| reason.clone());
+        reason.expect("`self` holds the sender")
     }
 
     /// Ends the connection; the first reason counts.
@@ -104,7 +109,7 @@ impl ConnectionState {
         }
     }
 
-    fn check(&self) -> Result<(), ConnectionError> {
+    pub(super) fn check_open(&self) -> Result<(), ConnectionError> {
         self.ended.borrow().clone().map_or(Ok(()), Err)
     }
 
@@ -119,20 +124,35 @@ impl ConnectionState {
             _ => ConnectionError::Forgotten,
         };
         self.end(by_quic.clone());
-        self.check().err().unwrap_or(by_quic)
+        self.check_open().err().unwrap_or(by_quic)
     }
 
     /// Waits for the QUIC connection.
     pub(crate) async fn quic(&self) -> Result<quinn::Connection, ConnectionError> {
-        let (mut quic, mut ended) = (self.quic.subscribe(), self.ended());
+        let mut quic = self.quic.subscribe();
         tokio::select! {
             biased;
-            error = ended_with(&mut ended) => Err(error),
-            quic = quic.wait_for(Option::is_some) => match quic.ok().and_then(|quic| quic.clone()) {
-                Some(quic) => Ok(quic),
-                None => Err(ConnectionError::ClosedHere),
-            },
+            error = self.closed() => Err(error),
+            quic = quic.wait_for(Option::is_some) => {
+                quic.ok().and_then(|quic| quic.clone()).ok_or(ConnectionError::ClosedHere)
+            }
         }
+    }
+
+    /// The same, but also after the end, as received streams and datagrams are still available then.
+    pub(super) async fn quic_for_reading(&self) -> Result<quinn::Connection, ConnectionError> {
+        self.quic()
+            .await
+            .or_else(|error| self.current_quic().ok_or(error))
+    }
+
+    /// The QUIC connection; `None` before its handshake.
+    pub(super) fn current_quic(&self) -> Option<quinn::Connection> {
+        self.quic.borrow().clone()
+    }
+
+    pub(crate) fn stats(&self) -> Option<quinn::ConnectionStats> {
+        self.quic.borrow().as_ref().map(quinn::Connection::stats)
     }
 
     /// Sets the QUIC connection; a second one is closed.
@@ -146,12 +166,12 @@ impl ConnectionState {
             true
         });
         // The connection may have ended meanwhile.
-        if self.check().is_err() {
+        if self.check_open().is_err() {
             self.close_quic(code::CONNECTION_CLOSED);
         }
     }
 
-    /// Moves the connection to the best path until it ends. An inbound one is accepted at `permit`.
+    /// Moves the connection to the best path until it ends. An inbound one goes to its listener through `permit`.
     pub(crate) async fn run(self: Arc<Self>, alive: TaskToken, permit: Option<OwnedPermit<Connection>>) {
         let mut migrating = None;
         if let Err(error) = self.follow_paths(&mut migrating, permit).await {
@@ -169,51 +189,21 @@ impl ConnectionState {
         migrating: &mut Option<MigratingEndpoint>,
         permit: Option<OwnedPermit<Connection>>,
     ) -> Result<(), ConnectionError> {
-        let mut ended = self.ended();
         let (mut best, mut healthy) = (self.session.best(), self.session.healthy());
         let path = tokio::select! {
-            error = ended_with(&mut ended) => return Err(error),
+            error = self.closed() => return Err(error),
             path = wait_for_path(&mut best) => path,
         };
         healthy.borrow_and_update();
-        let name = self.id.name();
-        let connecting = match self.dialled {
-            true => {
-                let to = path.target();
-                let dialled = self.session.all.endpoints.endpoint(to);
-                // Too many connections, or the transport is closed.
-                let new = migrating.insert(dialled.map_err(|_| ConnectionError::ClosedHere)?);
-                Some(new.connect(&name).map_err(|_| ConnectionError::TransportClosed)?)
-            }
-            false => None,
-        };
-        let serving = async {
-            if let Some(connecting) = connecting {
-                self.set_quic(connecting.await.map_err(|error| self.on_quic_error(&error))?);
-            }
-            let established = tokio::time::timeout(self.session.all.stream_deadline, self.quic());
-            let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
-            if let Some(permit) = permit {
-                let queue = permit.send(Connection::new(self.clone()));
-                if queue.is_closed() {
-                    // The listener is gone.
-                    return Err(ConnectionError::ClosedHere);
-                }
-            }
-            loop {
-                match quic.accept_uni().await {
-                    Ok(mut report) => {
-                        let mut stream = [0; 8];
-                        if report.read_exact(&mut stream).await.is_ok() {
-                            let stream = u64::from_be_bytes(stream);
-                            self.undelivered
-                                .send_if_modified(|undelivered| undelivered.remove(&stream).is_some());
-                        }
-                    }
-                    Err(error) => return Err(self.on_quic_error(&error)),
-                }
-            }
-        };
+        let mut connecting = None;
+        if self.dialled {
+            let endpoint = self.session.all.endpoints.migrating(path.target());
+            // Too many connections, or the transport is closed.
+            let endpoint = migrating.insert(endpoint.map_err(|_| ConnectionError::ClosedHere)?);
+            let handshake = endpoint.connect(&self.id.name());
+            connecting = Some(handshake.map_err(|_| ConnectionError::TransportClosed)?);
+        }
+        let serving = self.serve(connecting, permit);
         tokio::pin!(serving);
         let mut current = Some(path.mark_in_use(&self.session));
         // A server ignores packets from a new address until its handshake is complete. So the first path stays in use
@@ -224,7 +214,7 @@ impl ConnectionState {
         loop {
             tokio::select! {
                 result = &mut serving => return result,
-                is_known = maybe(known_request.as_mut()) => {
+                Some(is_known) = OptionFuture::from(known_request.as_mut()) => {
                     known_request = None;
                     if is_known {
                         continue;
@@ -232,19 +222,18 @@ impl ConnectionState {
                     let closed = tokio::time::timeout(CLOSE_GRACE_PERIOD, &mut serving).await;
                     return closed.unwrap_or(Err(ConnectionError::Forgotten));
                 }
-                error = ended_with(&mut ended) => return Err(error),
+                error = self.closed() => return Err(error),
                 Ok(()) = best.changed() => {
-                    let now: Option<Arc<Path>> = best.borrow_and_update().clone();
-                    let Some(now) = now else {
+                    let Some(path) = best.borrow_and_update().clone() else {
                         // A relay closes circuits whose path is lost, so no handshake can begin over it.
                         (current, first) = (None, None);
                         continue;
                     };
-                    if current.as_ref().is_some_and(|current| current.path.number == now.number) {
+                    if current.as_ref().is_some_and(|current| current.path.number == path.number) {
                         continue;
                     }
-                    current = Some(now.mark_in_use(&self.session));
-                    known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(now, self.id).boxed());
+                    current = Some(path.mark_in_use(&self.session));
+                    known_request = self.is_accepted.load(Ordering::Relaxed).then(|| is_known(path, self.id).boxed());
                 }
                 Ok(()) = healthy.changed() => {
                     // The path answers again.
@@ -262,11 +251,40 @@ impl ConnectionState {
         }
     }
 
+    /// Completes the handshake, passes an inbound connection to its listener, and receives the peer's reports of streams
+    /// that it has read. Returns when the connection fails.
+    async fn serve(
+        self: &Arc<Self>,
+        connecting: Option<quinn::Connecting>,
+        permit: Option<OwnedPermit<Connection>>,
+    ) -> Result<(), ConnectionError> {
+        if let Some(connecting) = connecting {
+            self.set_quic(connecting.await.map_err(|error| self.on_quic_error(&error))?);
+        }
+        let established = tokio::time::timeout(self.session.all.limits.stream_deadline, self.quic());
+        let quic = established.await.map_err(|_| ConnectionError::ClosedByPeer)??;
+        if let Some(permit) = permit
+            && permit.send(Connection::new(self.clone())).is_closed()
+        {
+            // The listener is gone.
+            return Err(ConnectionError::ClosedHere);
+        }
+        loop {
+            let mut report = quic
+                .accept_uni()
+                .await
+                .map_err(|error| self.on_quic_error(&error))?;
+            if let Ok(stream) = read_array(&mut report).await.map(u64::from_be_bytes) {
+                self.undelivered
+                    .send_if_modified(|undelivered| undelivered.remove(&stream).is_some());
+            }
+        }
+    }
+
     /// Whether the server has confirmed the handshake.
     fn is_confirmed(&self) -> bool {
-        let quic = self.quic.borrow();
-        quic.as_ref()
-            .is_some_and(|quic| quic.stats().frame_rx.handshake_done > 0)
+        self.stats()
+            .is_some_and(|stats| stats.frame_rx.handshake_done > 0)
     }
 
     /// A stream was opened, by either end.
@@ -279,45 +297,13 @@ impl ConnectionState {
     }
 
     pub(crate) fn stream_closed(&self) {
-        let mut window = self.window.lock();
-        window.stream_closed();
-    }
-
-    pub(crate) async fn open(self: &Arc<Self>, handle: &Arc<Handle>) -> Result<Stream, ConnectionError> {
-        let quic = self.quic().await?;
-        let opening = async {
-            // The semaphore is never closed.
-            let permit = self.stream_permits.clone().acquire_owned().await.ok();
-            quic.open_bi().await.map(|(send, recv)| (send, recv, permit))
-        };
-        let mut ended = self.ended();
-        let (send, recv, permit) = tokio::select! {
-            biased;
-            error = ended_with(&mut ended) => return Err(error),
-            opened = opening => opened.map_err(|error| self.on_quic_error(&error))?,
-        };
-        let mut stream = Stream::new(send, recv, handle.clone(), permit);
-        stream.begin().await;
-        Ok(stream)
-    }
-
-    pub(crate) async fn accept(&self, handle: &Arc<Handle>) -> Result<Stream, ConnectionError> {
-        let quic = match self.quic().await {
-            Ok(quic) => quic,
-            // Streams received before its end are still available.
-            Err(error) => self.quic.borrow().clone().ok_or(error)?,
-        };
-        let (send, recv) = quic
-            .accept_bi()
-            .await
-            .map_err(|error| self.on_quic_error(&error))?;
-        Ok(Stream::accepted(send, recv, handle.clone()))
+        self.window.lock().stream_closed();
     }
 
     /// The application has read a stream to its end. The connection stays open until the peer's node knows that.
     pub(crate) fn report_read(handle: &Arc<Handle>, stream: StreamId) {
         let handle = handle.clone();
-        let Some(quic) = handle.0.quic.borrow().clone() else {
+        let Some(quic) = handle.0.current_quic() else {
             return;
         };
         handle.0.unreported.send_modify(|count| *count += 1);
@@ -367,7 +353,7 @@ impl ConnectionState {
                     Ok(None) => std::future::pending().await,
                     // The end of the connection decides.
                     Err(_) => {
-                        ended_with(&mut state.ended()).await;
+                        state.closed().await;
                     }
                 }
             };
@@ -390,12 +376,12 @@ impl ConnectionState {
     /// Waits until the peer has made no progress for `path_timeout`.
     async fn stalled(&self) {
         let progress = || {
-            let stats = self.quic.borrow().as_ref().map(|quic| quic.stats().frame_rx);
-            stats.map(|rx| (rx.max_stream_data, rx.max_data, rx.stream))
+            let received = self.stats()?.frame_rx;
+            Some((received.max_stream_data, received.max_data, received.stream))
         };
         let mut before = progress();
         loop {
-            tokio::time::sleep(self.session.all.path_timeout).await;
+            tokio::time::sleep(self.session.all.limits.path_timeout).await;
             let now = progress();
             if now == before {
                 return;
@@ -414,47 +400,6 @@ impl ConnectionState {
     pub(crate) async fn all_delivered(&self) {
         // `self` holds the sender.
         let _ = self.undelivered.subscribe().wait_for(HashMap::is_empty).await;
-    }
-
-    pub(crate) fn max_datagram_size(&self) -> Option<usize> {
-        self.quic.borrow().as_ref()?.max_datagram_size()
-    }
-
-    pub(crate) fn send_datagram(&self, datagram: &[u8]) -> Result<(), DatagramError> {
-        self.check()?;
-        let quic = self.quic.borrow().clone();
-        let Some(quic) = quic else {
-            // Datagrams may be lost.
-            return Ok(());
-        };
-        match quic.send_datagram(Bytes::copy_from_slice(datagram)) {
-            Ok(()) => Ok(()),
-            Err(SendDatagramError::ConnectionLost(error)) => Err(self.on_quic_error(&error).into()),
-            Err(_) => Err(DatagramError::TooLarge {
-                size: datagram.len(),
-                most: quic.max_datagram_size().unwrap_or(0),
-            }),
-        }
-    }
-
-    pub(crate) async fn read_datagram(&self) -> Result<Bytes, ConnectionError> {
-        let quic = match self.quic().await {
-            Ok(quic) => quic,
-            Err(error) => self.quic.borrow().clone().ok_or(error)?,
-        };
-        quic.read_datagram()
-            .await
-            .map_err(|error| self.on_quic_error(&error))
-    }
-
-    /// Datagrams received, ack-eliciting frames sent, and stream frames in both directions.
-    pub(crate) fn flow(&self) -> [u64; 3] {
-        let Some(stats) = self.quic.borrow().as_ref().map(quinn::Connection::stats) else {
-            return [0; 3];
-        };
-        let sent = stats.frame_tx;
-        let asked = sent.ping + sent.stream + sent.datagram + sent.reset_stream + sent.stop_sending;
-        [stats.udp_rx.datagrams, asked, sent.stream + stats.frame_rx.stream]
     }
 }
 

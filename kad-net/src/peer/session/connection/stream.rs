@@ -44,13 +44,13 @@ pub enum StreamError {
     #[error(transparent)]
     Connection(#[from] ConnectionError),
     /// The peer reset the stream: the received data is incomplete.
-    #[error("the peer broke off the stream before its end")]
+    #[error("the peer reset the stream before its end")]
     Reset,
     /// This end has shut it down.
     #[error("the stream was shut down")]
     ShutDown,
     /// The peer has stopped reading.
-    #[error("the peer reads no more of the stream")]
+    #[error("the peer has stopped reading the stream")]
     Stopped,
 }
 
@@ -66,7 +66,7 @@ impl From<StreamError> for io::Error {
 }
 
 impl Stream {
-    /// An outbound stream, which holds its permit until both directions have ended.
+    /// An outbound stream has a permit, which it holds until both directions have ended. An inbound one has none.
     pub(crate) fn new(
         send: SendStream,
         recv: RecvStream,
@@ -78,20 +78,13 @@ impl Stream {
             send,
             recv,
             handle,
+            has_prefix: permit.is_none(),
             permit,
-            has_prefix: false,
             has_written: false,
             is_shut_down: false,
             is_read: false,
             was_reset: false,
         }
-    }
-
-    /// An inbound stream.
-    pub(crate) fn accepted(send: SendStream, recv: RecvStream, handle: Arc<Handle>) -> Self {
-        let mut stream = Self::new(send, recv, handle, None);
-        stream.has_prefix = true;
-        stream
     }
 
     fn release_permit_if_finished(&mut self) {
@@ -100,8 +93,7 @@ impl Stream {
         }
     }
 
-    /// Sends the first byte.
-    pub(crate) async fn begin(&mut self) {
+    pub(crate) async fn write_prefix(&mut self) {
         // Errors are reported when the stream is used.
         let _ = self.send.write_all(&[0]).await;
     }
@@ -179,7 +171,7 @@ impl AsyncWrite for Stream {
         if self.is_shut_down {
             return Poll::Ready(Ok(()));
         }
-        if let Some(error) = state.ended().borrow().clone() {
+        if let Err(error) = state.check_open() {
             return Poll::Ready(Err(StreamError::from(error).into()));
         }
         // Keeps the connection open until the peer has all data, even if the stream is dropped.
