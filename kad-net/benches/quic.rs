@@ -14,8 +14,10 @@ use criterion::Criterion;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Keypair, NetworkId, Parameters};
+use kad_net::nat::candidates::{Candidate, CandidateKind};
+use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{Protocol, QuicAddress, QuicConfig, QuicLimits, QuicTransport};
-use kad_net::{Reply, Transport};
+use kad_net::{Reply, Transport, WireAddress as _};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 
@@ -216,8 +218,16 @@ fn streams(runtime: &Runtime) {
     let protocol = Protocol::new("bench").unwrap();
     let listener = other.listen(protocol.clone()).unwrap();
     let to = other.local();
+    let address = to.address.sockets()[0];
+    let record = PeerRecord {
+        candidates: vec![Candidate {
+            address,
+            kind: CandidateKind::Lan,
+        }],
+        ..PeerRecord::default()
+    };
     let (connection, sink) =
-        runtime.block_on(async { tokio::join!(one.connect_at(&to, protocol), listener.accept()) });
+        runtime.block_on(async { tokio::join!(one.connect(to.id, &record, protocol), listener.accept()) });
     let (connection, sink) = (connection.unwrap(), sink.unwrap());
     runtime.spawn(async move {
         while let Ok(mut stream) = sink.accept().await {

@@ -76,7 +76,7 @@ use self::endpoint::Setup;
 use self::extension::Extension;
 use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
-use crate::nat::candidates::{Candidate, CandidateKind};
+
 use crate::nat::reachability::Role;
 use crate::nat::relay::RelayStats;
 use crate::peer::{self, Hooks, PeerNetwork};
@@ -233,40 +233,6 @@ impl QuicTransport {
         let (listener, queue) = Listener::new(protocol.clone());
         self.peers.sessions.listen(protocol, queue)?;
         Ok(listener)
-    }
-
-    /// Connects to a peer over the existing path, or dials these addresses.
-    ///
-    /// # Errors
-    /// [`ConnectError::Unreachable`] if no address answers within [`QuicLimits::handshake_timeout`], or the refusal of
-    /// the peer.
-    ///
-    /// # Cancel safety
-    /// Dropping the future gives up; a path that was opened stays for half a minute.
-    pub async fn connect_at(
-        &self,
-        to: &Contact<QuicAddress>,
-        protocol: Protocol,
-    ) -> Result<Connection, ConnectError> {
-        let sockets = to.address.sockets();
-        let candidate = |address: &SocketAddr| Candidate {
-            address: *address,
-            kind: match PathKind::of_address(*address) {
-                PathKind::Lan => CandidateKind::Lan,
-                _ => CandidateKind::Verified,
-            },
-        };
-        let peer_record = PeerRecord {
-            candidates: sockets.iter().map(candidate).collect(),
-            ..PeerRecord::default()
-        };
-        // Private addresses in a peer record alone are not dialled.
-        let hints = AddressHints {
-            heard: sockets.to_vec(),
-            hosts: Vec::new(),
-        };
-        self.connect_with_hints(to.id, &peer_record, &hints, protocol)
-            .await
     }
 
     /// Connects to a peer by its id, over the existing path or by its peer record. It dials the addresses in the

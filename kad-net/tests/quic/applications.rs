@@ -3,11 +3,13 @@
 use std::io::ErrorKind;
 
 use kad_core::Contact;
-use kad_net::Transport;
+use kad_net::nat::candidates::{Candidate, CandidateKind};
+use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{
-    ConnectError, Connection, ConnectionError, DatagramError, ListenError, PathKind, Protocol, QuicTransport,
-    StreamError,
+    ConnectError, Connection, ConnectionError, DatagramError, ListenError, PathKind, Protocol, QuicAddress,
+    QuicTransport, StreamError,
 };
+use kad_net::{Transport, WireAddress as _};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::nodes::*;
@@ -16,11 +18,28 @@ fn protocol(name: &str) -> Protocol {
     Protocol::new(name).unwrap()
 }
 
+/// Connects to a peer by a record that lists its addresses.
+pub(crate) async fn connect_at(
+    from: &QuicTransport,
+    to: &Contact<QuicAddress>,
+    protocol: Protocol,
+) -> Result<Connection, ConnectError> {
+    let candidate = |&address| Candidate {
+        address,
+        kind: CandidateKind::Lan,
+    };
+    let peer_record = PeerRecord {
+        candidates: to.address.sockets().iter().map(candidate).collect(),
+        ..PeerRecord::default()
+    };
+    from.connect(to.id, &peer_record, protocol).await
+}
+
 async fn connected(a: &QuicTransport, b: &QuicTransport) -> (Connection, Connection) {
     let listener = b.listen(protocol("test/1")).unwrap();
     let to = b.local();
     let (ours, theirs) =
-        soon(async { tokio::join!(a.connect_at(&to, protocol("test/1")), listener.accept()) }).await;
+        soon(async { tokio::join!(connect_at(a, &to, protocol("test/1")), listener.accept()) }).await;
     (ours.unwrap(), theirs.unwrap())
 }
 
@@ -125,7 +144,7 @@ async fn a_stream_that_is_dropped_before_its_end_never_looks_whole() {
 #[tokio::test]
 async fn connecting_to_a_peer_that_does_not_listen_fails() {
     let (a, b) = (node(1), node(2));
-    let error = soon(a.connect_at(&b.local(), protocol("test/1")))
+    let error = soon(connect_at(&a, &b.local(), protocol("test/1")))
         .await
         .unwrap_err();
     let expected = ConnectError::NotListening {
@@ -143,7 +162,9 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
             protocol: protocol("test/1")
         }
     );
-    let ours = soon(a.connect_at(&b.local(), protocol("test/1"))).await.unwrap();
+    let ours = soon(connect_at(&a, &b.local(), protocol("test/1")))
+        .await
+        .unwrap();
     drop(listener);
     assert_eq!(
         soon(ours.closed()).await,
@@ -151,20 +172,20 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
         "nobody will accept it"
     );
     assert_eq!(
-        soon(a.connect_at(&b.local(), protocol("test/1")))
+        soon(connect_at(&a, &b.local(), protocol("test/1")))
             .await
             .unwrap_err(),
         expected
     );
     assert!(b.listen(protocol("test/1")).is_ok(), "and the name is free again");
     assert_eq!(
-        soon(a.connect_at(&a.local(), protocol("test/1")))
+        soon(connect_at(&a, &a.local(), protocol("test/1")))
             .await
             .unwrap_err(),
         ConnectError::Ourselves
     );
     let stranger = Contact::new(key(9).node_id(), b.local().address);
-    let error = soon(a.connect_at(&stranger, protocol("test/1")))
+    let error = soon(connect_at(&a, &stranger, protocol("test/1")))
         .await
         .unwrap_err();
     assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
@@ -176,7 +197,7 @@ async fn unaccepted_connections_are_refused_beyond_their_bound() {
     let _listener = b.listen(protocol("test/1")).unwrap();
     let mut held = Vec::new();
     let error = loop {
-        match soon(a.connect_at(&b.local(), protocol("test/1"))).await {
+        match soon(connect_at(&a, &b.local(), protocol("test/1"))).await {
             Ok(connection) => held.push(connection),
             Err(error) => break error,
         }
@@ -219,7 +240,7 @@ async fn several_connections_share_a_path_and_do_not_meet() {
         let name = protocol(&format!("test/{n}"));
         let listener = b.listen(name.clone()).unwrap();
         let to = b.local();
-        let (ours, theirs) = soon(async { tokio::join!(a.connect_at(&to, name), listener.accept()) }).await;
+        let (ours, theirs) = soon(async { tokio::join!(connect_at(&a, &to, name), listener.accept()) }).await;
         pairs.push((ours.unwrap(), theirs.unwrap(), listener));
     }
     for (n, (ours, _, _)) in pairs.iter().enumerate() {
@@ -284,7 +305,9 @@ async fn a_peer_that_was_restarted_does_not_know_the_connection() {
     let b = node(2);
     let _listener = b.listen(protocol("test/1")).unwrap();
     // The search for paths finds the new one.
-    let _again = soon(a.connect_at(&b.local(), protocol("test/1"))).await.unwrap();
+    let _again = soon(connect_at(&a, &b.local(), protocol("test/1")))
+        .await
+        .unwrap();
     // The stream has reported it already, or this does.
     let _ = stream.write_all(b"are you there?").await;
     assert_eq!(soon(ours.closed()).await, ConnectionError::Forgotten);
@@ -310,7 +333,7 @@ async fn a_transport_that_closes_ends_its_connections_without_waiting() {
         ErrorKind::ConnectionAborted
     );
     assert_eq!(ours.open().await.unwrap_err(), ConnectionError::TransportClosed);
-    let error = soon(a.connect_at(&b.local(), protocol("test/1")))
+    let error = soon(connect_at(&a, &b.local(), protocol("test/1")))
         .await
         .unwrap_err();
     assert_eq!(error, ConnectError::Closed);

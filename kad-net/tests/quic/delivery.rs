@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::applications::connect_at;
 use crate::nodes::*;
 
 /// Bytes of a stream that the peer's node takes before its application has read any.
@@ -48,7 +49,7 @@ async fn connected_at(
 ) -> (Connection, Connection) {
     let protocol = Protocol::new("test/1").unwrap();
     let listener = b.listen(protocol.clone()).unwrap();
-    let (ours, theirs) = soon(async { tokio::join!(a.connect_at(&to, protocol), listener.accept()) }).await;
+    let (ours, theirs) = soon(async { tokio::join!(connect_at(a, &to, protocol), listener.accept()) }).await;
     (ours.unwrap(), theirs.unwrap())
 }
 
@@ -261,7 +262,7 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
     timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
     cut.store(false, Ordering::Relaxed);
     // Nothing searches for a path here; a second connection provides one.
-    let _again = soon(a.connect_at(&to, Protocol::new("test/2").unwrap())).await;
+    let _again = soon(connect_at(&a, &to, Protocol::new("test/2").unwrap())).await;
     soon(reading.read_to_end(&mut all)).await.unwrap();
     assert!(all == bytes(3 * WINDOW), "{} bytes", all.len());
     soon(sending).await.unwrap();
