@@ -1,4 +1,4 @@
-//! Connections of applications as these see them.
+//! Application connections through the public API.
 
 use std::io::ErrorKind;
 
@@ -169,7 +169,7 @@ async fn connecting_to_a_peer_that_does_not_listen_fails() {
     assert_eq!(
         soon(ours.closed()).await,
         ConnectionError::ClosedByPeer,
-        "nobody will accept it"
+        "its listener is gone"
     );
     assert_eq!(
         soon(connect_at(&a, &b.local(), protocol("test/1")))

@@ -1,4 +1,4 @@
-//! One frame there, one frame back, whole or not at all.
+//! Requests and answers: one frame in each direction, delivered whole or not at all.
 
 use std::time::Duration;
 
@@ -122,7 +122,11 @@ async fn more_requests_than_may_wait_are_busy() {
         }
     }
     assert_eq!(busy, 3);
-    assert_eq!(ask_and_answer(&a, &b).await, "z", "there is room again");
+    assert_eq!(
+        ask_and_answer(&a, &b).await,
+        "z",
+        "the limit is no longer reached"
+    );
 }
 
 async fn ask_and_answer(a: &kad_net::quic::QuicTransport, b: &kad_net::quic::QuicTransport) -> Bytes {
@@ -176,7 +180,7 @@ async fn peer_that_gives_up_stops_the_answer() {
     let inbound = soon(b.accept()).await.unwrap();
     asking.abort();
     let _ = asking.await;
-    // More than the window holds in no case: it must end although it is never read.
+    // The answer has to end although it is never read.
     soon(inbound.reply.send(Bytes::from(vec![0; MAX_FRAME]))).await;
     assert_eq!(a.stats().bytes_received, 0);
 }
@@ -225,7 +229,7 @@ async fn datagrams_among_requests_are_thrown_away_and_streams_in_one_direction_a
     let a = echo(1);
     let connection = Plain::member(2).connect(&a).await;
     for _ in 0..100 {
-        // They are for connections of applications, but a server says so to all.
+        // Datagrams are for application connections, but a server announces them to all peers.
         soon(connection.send_datagram_wait(Bytes::from_static(&[0; 1000])))
             .await
             .unwrap();

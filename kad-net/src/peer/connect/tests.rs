@@ -1,4 +1,4 @@
-//! Whole transports on hosts of the loopback network, of which some let in only those that they have sent to.
+//! Whole transports on hosts of the loopback network, of which some accept packets only from contacted hosts.
 
 mod limits;
 mod replays;
@@ -27,7 +27,7 @@ fn relaying(role: RoleChoice, relay: RelayConfig) -> ReachConfig {
     }
 }
 
-/// A relay that lets through what a test needs.
+/// Relay limits that no test reaches.
 fn generous_relay() -> RelayConfig {
     RelayConfig {
         session_bytes: 64 << 20,
@@ -58,7 +58,7 @@ impl Topology {
         for client in [&one, &other] {
             enable_filtering(client);
             dial(client, &relay).await;
-            wait_for_report(client, "has a place", |network_report| {
+            wait_for_report(client, "has a reservation", |network_report| {
                 network_report.relays.len() == 1
             })
             .await;
@@ -205,7 +205,7 @@ async fn a_relayed_path_reports_why_it_is_not_direct() {
     let topology = Topology::new(127, generous_relay()).await;
     topology.block_direct_path();
     let connection = topology.connect().await;
-    let report = path(&connection, "is explained", |report| {
+    let report = path(&connection, "has a reason", |report| {
         report.why.contains("no packet came through")
     })
     .await;
@@ -218,7 +218,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     let topology = Topology::new(152, generous_relay()).await;
     topology.block_direct_path();
     let connection = topology.connect_by(&topology.peer_record_behind_nat()).await;
-    path(&connection, "is explained", |report| {
+    path(&connection, "has a reason", |report| {
         report.why.contains("no packet came through")
     })
     .await;
@@ -233,7 +233,7 @@ async fn the_pause_after_a_failed_round_applies_to_the_next_circuit_too() {
     best.unwrap().connection.close(0u32.into(), b"");
     guard.session().select_path();
     let peer = (topology.other.local().id, Family::V4);
-    eventually("there is silence", || {
+    eventually("hole punching is paused", || {
         topology
             .one
             .peers
@@ -357,7 +357,7 @@ async fn both_may_connect_to_each_other_at_once() {
     let here = topology
         .other
         .connect(topology.one.local().id, &peer_record, protocol());
-    // The one must be looked at, or its connection waits in the queue.
+    // The listener has to accept, or the connection stays in its queue.
     let (there, here, accepted) = soon(async { tokio::join!(there, here, back.accept()) }).await;
     let (there, here) = (there.unwrap(), here.unwrap());
     echo(&there, 200_000).await;
@@ -437,7 +437,10 @@ async fn a_failed_connection_reports_the_reason() {
         ConnectError::NotListening { protocol: unheard }
     );
     // The search for paths has ended.
-    eventually("nobody looks", || one.peers.connector.searches.lock().is_empty()).await;
+    eventually("no search is left", || {
+        one.peers.connector.searches.lock().is_empty()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -474,7 +477,7 @@ async fn closing_the_transport_ends_its_searches() {
     let peer = topology.other.local().id;
     let connecting = topology.one.connect(peer, &peer_record, protocol());
     let closing = async {
-        eventually("it looks", || {
+        eventually("a search runs", || {
             !topology.one.peers.connector.searches.lock().is_empty()
         })
         .await;
@@ -484,7 +487,7 @@ async fn closing_the_transport_ends_its_searches() {
     let (connected, ()) = soon(async { tokio::join!(connecting, closing) }).await;
     assert!(connected.is_err());
     assert!(begun.elapsed() < std::time::Duration::from_secs(5));
-    eventually("nobody looks", || {
+    eventually("no search is left", || {
         topology.one.peers.connector.searches.lock().is_empty()
     })
     .await;

@@ -1,4 +1,4 @@
-//! Whole transports on hosts of the loopback network, each a site of its own, and peers that follow a script.
+//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a script.
 
 mod abuse;
 mod families;
@@ -51,7 +51,7 @@ pub(crate) fn key(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-/// A node has to prove itself, and does so quickly.
+/// Reachability has to be proven, with short timers.
 pub(crate) fn config(role: RoleChoice) -> ReachConfig {
     ReachConfig {
         reachability: ReachabilityConfig {
@@ -82,7 +82,7 @@ pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
     node(n, config(RoleChoice::Server))
 }
 
-/// Servers on these hosts, each of which has dialled the three behind it: helpers whose targets are known to them.
+/// Servers on these hosts, each of which has dialled the next three, so that it knows targets for dial-backs.
 async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
     let all: Vec<_> = hosts.map(server).collect();
     for (index, one) in all.iter().enumerate() {
@@ -91,7 +91,7 @@ async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
         }
     }
     // A node has no peers to ask until it has exchanged HELLO with them.
-    eventually("they say hello to each other", || {
+    eventually("they have exchanged HELLO", || {
         all.iter().all(|one| one.quic_stats().reach_requests >= 3)
     })
     .await;
@@ -106,7 +106,7 @@ pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
 }
 
-/// Waits until a node stands like that.
+/// Waits until the network report of a node meets a condition.
 pub(crate) async fn wait_for_report(
     node: &QuicTransport,
     what: &str,
@@ -120,7 +120,7 @@ pub(crate) async fn wait_for_report(
     }
 }
 
-/// Waits until something that other tasks bring about is true.
+/// Polls a condition until it holds.
 pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let end = tokio::time::Instant::now() + TIMEOUT;
     while !is_true() {
@@ -129,7 +129,7 @@ pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     }
 }
 
-/// Only hosts that the node has sent something to get through to it, as behind most NATs.
+/// From now on the node accepts packets only from hosts that it has contacted, as behind most NATs.
 pub(crate) fn enable_filtering(node: &QuicTransport) {
     node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
@@ -160,7 +160,7 @@ struct Scripted {
     _tasks: Tasks,
 }
 
-/// What a peer answers to a request that came from somewhere; `None`: nothing, ever.
+/// The answer to a request from an address; `None`: the peer never answers.
 type Script = Arc<dyn Fn(&ReachRequest, SocketAddr, &Arc<Sideband>) -> Option<ReachAnswer> + Send + Sync>;
 
 impl Scripted {

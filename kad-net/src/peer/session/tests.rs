@@ -278,12 +278,12 @@ async fn connections_without_a_path_fail_in_time_and_need_a_path_at_once() {
     let needs_path = pair.guard.session().needs_path();
     path.connection.close(code::UNUSED, b"");
     soon(best.wait_for(Option::is_none)).await.unwrap();
-    assert!(*needs_path.borrow(), "and it has a reason to look for another");
+    assert!(*needs_path.borrow(), "the search has to continue");
     assert_eq!(ours.path().borrow().kind, None);
 
     let error = ConnectionError::NoPath { waited: path_timeout };
     assert_eq!(soon(ours.closed()).await, error);
-    // The end that gives up first tells the other, if it still can.
+    // The end that gives up first notifies the other, if it still can.
     let (expected, kind) = match soon(theirs.closed()).await {
         ConnectionError::ClosedByPeer => (ConnectionError::ClosedByPeer, std::io::ErrorKind::ConnectionReset),
         _ => (error.clone(), std::io::ErrorKind::TimedOut),

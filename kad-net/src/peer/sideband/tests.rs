@@ -34,7 +34,7 @@ fn node(n: u8, host: [u8; 4]) -> QuicTransport {
     QuicTransport::bind(config).unwrap()
 }
 
-/// A mux without a node around it, whose socket is only there to send.
+/// A sideband without a transport, and its socket for sending.
 fn bare() -> (Sideband, Arc<SendNow>) {
     let sideband = Sideband::new(Arc::new(SocketCounters::default()), Clock::new());
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -319,7 +319,7 @@ fn a_probe_reports_whether_its_sender_was_contacted_before() {
         sideband.handle_packet(from, &bytes);
         probes.try_recv().unwrap()
     };
-    // Another port of a host that was sent to is no stranger: some NATs let it in.
+    // A packet from another port of a contacted host is not unsolicited, as some NATs let it pass.
     let froms = [
         (([127, 0, 0, 8], 5).into(), true),
         (known.local_addr().unwrap(), false),
@@ -372,7 +372,7 @@ async fn packets_of_no_kind_are_counted_and_get_no_answer() {
                 garbage[0] = first;
                 socket.send_to(&garbage, address(&one)).unwrap();
                 sent += 1;
-                eventually("it was looked at", || stats(&one).strays == sent).await;
+                eventually("it is processed", || stats(&one).strays == sent).await;
             }
         }
     }
@@ -434,7 +434,7 @@ async fn routes_are_limited_and_unpredictable() {
     );
     assert!(
         sideband.routes.add(relay, SessionId(1000)).is_some(),
-        "there is room again"
+        "the limit is no longer reached"
     );
     let same = other_sideband.routes.add(relay, SessionId(0)).unwrap();
     assert_ne!(same.virtual_address(), routes[0].virtual_address());

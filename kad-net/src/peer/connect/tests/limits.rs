@@ -60,7 +60,7 @@ async fn hole_punching_attempts_begin_within_the_rate_limits() {
         let granted = hole_punch::within_rate_limits(&one.peers, targets)?;
         Some(granted.iter().map(ToString::to_string).collect::<Vec<_>>())
     };
-    assert_eq!(begin(&[]), Some(Vec::new()), "who names nobody asks for nothing");
+    assert_eq!(begin(&[]), Some(Vec::new()), "no targets use no limit");
     let two_ports = ["192.0.2.1:4001", "192.0.2.1:4002"];
     for _ in 0..30 {
         assert_eq!(

@@ -100,7 +100,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
         .test_nat
         .is_filtering
         .store(false, std::sync::atomic::Ordering::Relaxed);
-    path(&connection, "is explained", |report| {
+    path(&connection, "has a reason", |report| {
         report.why.contains("no packet came through")
     })
     .await;
@@ -108,12 +108,12 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     let punch = captured_packets(&topology.other, socket_of(&topology.one), PUNCH)[0].clone();
     let before = stats();
     attacker.replay(&punch, &topology.one);
-    eventually("they are all looked at", || {
+    eventually("all are processed", || {
         let now = stats();
         now.punches + now.overflowed >= before.punches + before.overflowed + REPLAYS
     })
     .await;
-    // The attempt has heard them, as it is its turn when a stream is.
+    // The hole-punching task runs during the echo, so it has processed them afterwards.
     echo(&connection, 10_000).await;
     let at_attacker = attacker.0.local_addr().unwrap();
     let has_sent = |node: &QuicTransport| node.peers.sideband.test_nat.has_sent_to(at_attacker);
@@ -122,7 +122,7 @@ async fn replayed_hole_punching_packets_cause_no_packet_to_their_sender() {
     assert_eq!(connection.path().borrow().kind, Some(PathKind::Relayed));
 
     end(&topology, connection).await;
-    eventually("nobody waits for its punches", || {
+    eventually("its packets are no longer expected", || {
         let session = session_of(&punch);
         let key = PunchKey([0; 32]);
         topology
@@ -195,7 +195,7 @@ async fn replayed_probes_prove_nothing() {
             dial(server, other).await;
         }
     }
-    eventually("they say hello to each other", || {
+    eventually("they have exchanged HELLO", || {
         servers
             .iter()
             .all(|server| server.quic_stats().reach_requests >= 3)
@@ -214,7 +214,7 @@ async fn replayed_probes_prove_nothing() {
     let probe = probes()[0].clone();
     let attacker = Attacker::new(255);
     let processed = async |before: SocketStats, sent| {
-        eventually("they are looked at", || {
+        eventually("all are processed", || {
             let now = subject.quic_stats().socket;
             now.probes + now.overflowed >= before.probes + before.overflowed + sent
         })
@@ -226,7 +226,7 @@ async fn replayed_probes_prove_nothing() {
         from(server, &probe, &subject);
     }
     processed(before, REPLAYS * (1 + servers.len() as u64)).await;
-    // What it does next, it does after it has looked at them.
+    // The service handles this dial after the probes.
     dial(&subject, &servers[1]).await;
     let network_report = subject.reach().network_report().borrow().clone();
     assert_eq!(

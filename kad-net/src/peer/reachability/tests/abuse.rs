@@ -1,4 +1,4 @@
-//! Peers that want more than their share, or want others to be hit.
+//! Peers that exceed their limits, or direct traffic at third parties.
 
 use std::sync::Mutex;
 
@@ -43,7 +43,7 @@ async fn a_node_that_moves_from_a_private_network_to_the_internet_limits_its_dia
             .filter(|_| connector.may_dial(now, [8, 8, 8, 8].into()))
             .count()
     };
-    assert_eq!(dialled(), 100, "there is nobody to protect");
+    assert_eq!(dialled(), 100, "private networks have no limit");
     connector.enter_public_scope();
     assert!((1..100).contains(&dialled()));
 }
@@ -157,7 +157,7 @@ async fn nonces_that_are_seen_again_prove_nothing() {
     let subject = node(126, config(RoleChoice::Auto));
     link(&subject, &helper.contact).await;
     eventually("four checks", || seen.lock().unwrap().len() >= 4).await;
-    // Three hosts were heard, and old nonces often, but one helper alone never makes a proof.
+    // Probes came from three hosts, many with old nonces, but a single helper is no proof.
     let network_report = subject.reach().network_report().borrow().clone();
     assert_eq!(
         (network_report.role, network_report.reachable),
@@ -222,7 +222,7 @@ async fn a_relay_has_no_more_sessions_arrive_than_it_may() {
     let subject = node(132, config(RoleChoice::Client));
     // Over a connection that this end can speak on as well.
     let link = link(&subject, &relay.contact).await;
-    wait_for_report(&subject, "has a place", |network_report| {
+    wait_for_report(&subject, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;

@@ -1,4 +1,4 @@
-//! Nodes of both families: what they tell others of each other.
+//! Dual-stack nodes, and which addresses of each other they pass on.
 
 use super::*;
 use crate::nat::prefix::Family;
@@ -29,13 +29,13 @@ async fn a_server_that_knows_another_one_in_one_family_goes_and_looks_in_the_oth
     let (subject, other) = (of_both(201), of_both(202));
     let known = contact_in(&other, Family::V4);
     link(&subject, &known).await;
-    // It hears of the other address, dials it, and then may tell others.
+    // It learns the other address and dials it before passing it on.
     let v6 = socket(&other, Family::V6);
     let reached = || {
         let now = subject.peers.now();
         subject.state.reached.place(now, &known.id, Family::V6) == Some(v6)
     };
-    eventually("it was there", reached).await;
+    eventually("the other address was dialled", reached).await;
     let met = subject.state.with_other_family(&known.id, known.address.clone());
     assert_eq!(met, other.local().address);
 }
@@ -51,7 +51,7 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
         .state
         .reached
         .claim(now, known.id, socket(&third, Family::V6));
-    eventually("it was looked at", || subject.stats().wrong_identity > 0).await;
+    eventually("it is processed", || subject.stats().wrong_identity > 0).await;
     let place = subject.state.reached.place(now, &known.id, Family::V6);
     assert_eq!(place, None);
 }

@@ -32,7 +32,7 @@ struct Router {
     client: Mutex<Option<SocketAddr>>,
     victim: UdpSocket,
     spoofing: Mutex<Spoofing>,
-    /// Packets that were stolen, and their bytes.
+    /// Spoofed packets, and their bytes.
     spoofed: [AtomicUsize; 2],
 }
 
@@ -62,7 +62,7 @@ impl Router {
         self.outside.lock().unwrap().clone()
     }
 
-    /// Where the client is for others.
+    /// The external address of the client.
     fn address(&self) -> SocketAddr {
         self.outside().local_addr().unwrap()
     }
@@ -82,7 +82,7 @@ impl Router {
         while let Ok((size, from)) = self.inside.recv_from(&mut buffer).await {
             *self.client.lock().unwrap() = Some(from);
             let packet = &buffer[..size];
-            // Of a connection that stands: short headers (RFC 9000, section 17.3).
+            // Established connections have short headers (RFC 9000, section 17.3).
             let is_quic = packet[0] & 0xc0 == 0x40;
             seen += u64::from(is_quic);
             let spoofing = *self.spoofing.lock().unwrap();
@@ -118,12 +118,12 @@ impl Router {
         });
     }
 
-    /// What has come to the victim since this was asked last.
+    /// The packets that the victim has received since the last call.
     fn at_victim(&self) -> Vec<Vec<u8>> {
         let mut buffer = vec![0; 70_000];
         let mut all = Vec::new();
         while let Ok((size, from)) = self.victim.try_recv_from(&mut buffer) {
-            assert_eq!(from, self.server, "somebody else was told of the victim");
+            assert_eq!(from, self.server, "another node learned the victim's address");
             all.push(buffer[..size].to_vec());
         }
         all
@@ -152,7 +152,7 @@ impl Topology {
         let link = link(&client, &router.contact(&relay)).await;
         dial(&other, &relay).await;
         for one in [&client, &other] {
-            wait_for_report(one, "has a place", |network_report| {
+            wait_for_report(one, "has a reservation", |network_report| {
                 network_report.relays.len() == 1
             })
             .await;
@@ -223,10 +223,10 @@ async fn check_spoofing(first: u8, spoofing: Spoofing) {
     assert_eq!(
         inbound.from.address.sockets(),
         [genuine],
-        "it would be told to others"
+        "this address would be passed on"
     );
     let _met = soon(opened.request_round()).await;
-    eventually("a victim has got what was the client's", || {
+    eventually("the victim has received packets for the client", || {
         // Others receive the proven address, or none while the client has to connect again.
         assert!(
             relay
@@ -365,8 +365,8 @@ async fn a_silent_path_triggers_an_immediate_keep_alive_to_the_relays() {
         topology.router.rebind(n).await;
         let before = asked();
         sessions.report_silence();
-        eventually("the relay is told", || asked() > before).await;
-        eventually("it has heard of it", || {
+        eventually("the relay gets a request", || asked() > before).await;
+        eventually("the relay has the new address", || {
             let link_at_relay = topology.relay.state.pool.open(&topology.client.id);
             link_at_relay.is_some_and(|link_at_relay| link_at_relay.link().at == topology.router.address())
         })

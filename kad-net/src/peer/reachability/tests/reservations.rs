@@ -1,4 +1,4 @@
-//! Places at relays: asked for, kept, lost, replaced.
+//! Reservations at relays: requested, refreshed, lost and replaced.
 
 use super::*;
 use crate::wire::reach::{ReachRefusal, SessionLimits};
@@ -16,7 +16,7 @@ async fn client_of(n: u8, servers: &[Arc<QuicTransport>]) -> Arc<QuicTransport> 
 async fn a_relay_that_leaves_is_replaced_by_another() {
     let servers: Vec<_> = (61..66).map(server).collect();
     let client = client_of(66, &servers).await;
-    let before = wait_for_report(&client, "has three places", |network_report| {
+    let before = wait_for_report(&client, "has three reservations", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
@@ -40,7 +40,7 @@ async fn a_relay_that_leaves_is_replaced_by_another() {
 async fn a_relay_that_falls_silent_is_replaced_by_another() {
     let servers: Vec<_> = (67..72).map(server).collect();
     let client = client_of(72, &servers).await;
-    let before = wait_for_report(&client, "has three places", |network_report| {
+    let before = wait_for_report(&client, "has three reservations", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
@@ -78,7 +78,7 @@ async fn a_relay_that_has_lost_a_reservation_is_left() {
     let relay = scripted_relay(73, || ReachAnswer::Refused(ReachRefusal::NoReservation));
     let client = node(74, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
-    wait_for_report(&client, "has a place", |network_report| {
+    wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -98,11 +98,11 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
     });
     let client = node(81, config(RoleChoice::Client));
     link(&client, &relay.contact).await;
-    let network_report = wait_for_report(&client, "has a place", |network_report| {
+    let network_report = wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
-    eventually("it was told four times", || refreshes.load(Relaxed) >= 4).await;
+    eventually("four refreshes have arrived", || refreshes.load(Relaxed) >= 4).await;
     assert_eq!(
         client.reach().network_report().borrow().relays,
         network_report.relays
@@ -113,13 +113,16 @@ async fn a_relay_that_is_busy_for_a_while_is_kept() {
 async fn a_client_that_leaves_loses_its_reservation() {
     let relay = server(75);
     let client = client_of(76, std::slice::from_ref(&relay)).await;
-    wait_for_report(&client, "has a place", |network_report| {
+    wait_for_report(&client, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
     assert_eq!(relay.quic_stats().relay.reservations, 1);
     soon(client.close()).await;
-    eventually("the place is free", || relay.quic_stats().relay.reservations == 0).await;
+    eventually("the reservation is removed", || {
+        relay.quic_stats().relay.reservations == 0
+    })
+    .await;
 }
 
 #[tokio::test]

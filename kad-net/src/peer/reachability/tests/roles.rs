@@ -15,7 +15,7 @@ async fn in_a_private_network_every_node_is_a_server_at_once_without_checks() {
     // One that came later and asks has had its answers, so the others had their time, too.
     let asking = node(5, config(RoleChoice::Client));
     dial(&asking, &all[0]).await;
-    wait_for_report(&asking, "has a place", |network_report| {
+    wait_for_report(&asking, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -37,7 +37,7 @@ async fn only_peers_that_a_node_has_dialled_are_asked() {
     dial(&dialler, &subject).await;
     let dialled = server(8);
     dial(&subject, &dialled).await;
-    wait_for_report(&subject, "has a place", |network_report| {
+    wait_for_report(&subject, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -58,7 +58,7 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
     // One that came later and asks has had its answers.
     let (asked, asking) = (server(156), node(157, config(RoleChoice::Client)));
     dial(&asking, &asked).await;
-    wait_for_report(&asking, "has a place", |network_report| {
+    wait_for_report(&asking, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -79,12 +79,12 @@ async fn strangers_that_call_make_a_node_serve() {
     dial(&again, &subject).await;
     assert_eq!(subject.reach().network_report().borrow().reachable, []);
     dial(&diallers[2], &subject).await;
-    let network_report = wait_for_report(&subject, "serves", |network_report| {
+    let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
-    // From now on it tells others that it does.
+    // From now on it reports server mode to others.
     let hello = request_once(&again, &subject.local(), &ReachRequest::Hello).await;
     let observed = socket_of(&again);
     assert_eq!(
@@ -118,7 +118,7 @@ async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
         );
         dial(&host, &subject).await;
     }
-    // One stranger more is not enough for a proof, but its call is heard after theirs.
+    // One unsolicited connection is no proof, but it is processed after the others.
     let last = node(20, ReachConfig::default());
     dial(&last, &subject).await;
     let hello = request_once(&last, &subject.local(), &ReachRequest::Hello).await;
@@ -135,14 +135,14 @@ async fn probes_of_nodes_that_it_never_contacted_make_a_node_serve() {
     let subject = node(30, config(RoleChoice::Auto));
     dial(&subject, &helpers[0]).await;
     dial(&subject, &helpers[4]).await;
-    let network_report = wait_for_report(&subject, "serves", |network_report| {
+    let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     assert_eq!(network_report.reachable, [socket_of(&subject)]);
     assert!(subject.quic_stats().socket.probes >= 3);
     // It needs no relay any more.
-    wait_for_report(&subject, "gives its places up", |network_report| {
+    wait_for_report(&subject, "releases its reservations", |network_report| {
         network_report.relays.is_empty()
     })
     .await;
@@ -157,12 +157,12 @@ async fn a_node_behind_a_firewall_is_a_client_with_three_reservations() {
     for helper in helpers.iter().step_by(4) {
         dial(&subject, helper).await;
     }
-    let network_report = wait_for_report(&subject, "has three places", |network_report| {
+    let network_report = wait_for_report(&subject, "has three reservations", |network_report| {
         network_report.relays.len() == 3
     })
     .await;
     assert_eq!(network_report.role, Role::Client);
-    // Probes of two checks were kept out by the wall; it is still no server.
+    // The firewall has dropped the probes of two checks; it is still no server.
     eventually("probes were sent", || subject.quic_stats().socket.strays >= 6).await;
     let network_report = subject.reach().network_report().borrow().clone();
     assert_eq!(
@@ -193,7 +193,7 @@ async fn liars_among_the_observers_are_outvoted() {
     for peer in liars.iter().chain(&fair) {
         link(&subject, &peer.contact).await;
     }
-    let network_report = wait_for_report(&subject, "is seen", |network_report| {
+    let network_report = wait_for_report(&subject, "has an observed address", |network_report| {
         network_report.class == crate::nat::observation::NatClass::EndpointIndependent
     })
     .await;
@@ -209,12 +209,12 @@ async fn another_network_voids_what_was_proven_in_the_old_one() {
     for dialler in &diallers {
         dial(dialler, &subject).await;
     }
-    wait_for_report(&subject, "serves", |network_report| {
+    wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.role == Role::Server
     })
     .await;
     subject.reach().network_changed(vec![host(51).ip()]);
-    let network_report = wait_for_report(&subject, "only asks", |network_report| {
+    let network_report = wait_for_report(&subject, "enters client mode", |network_report| {
         network_report.role == Role::Client
     })
     .await;
@@ -252,7 +252,7 @@ async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
                 Some(honest(outside))
             }
             ReachRequest::Check { address, nonce } => {
-                // Each nonce is heard of one of them: which, decides its first byte.
+                // The first byte of the nonce selects the prober.
                 let prober = &probers[usize::from(nonce[0]) % probers.len()];
                 if *address == outside {
                     let packet = crate::peer::sideband::Packet::Probe { nonce: *nonce };
@@ -269,7 +269,7 @@ async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
     for helper in &helpers {
         link(&subject, &helper.contact).await;
     }
-    let network_report = wait_for_report(&subject, "serves", |network_report| {
+    let network_report = wait_for_report(&subject, "enters server mode", |network_report| {
         network_report.role == Role::Server
     })
     .await;
@@ -287,7 +287,7 @@ async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     for dialler in &diallers {
         dial(dialler, &relay).await;
     }
-    wait_for_report(&relay, "serves", |network_report| {
+    wait_for_report(&relay, "enters server mode", |network_report| {
         network_report.role == Role::Server
     })
     .await;
@@ -299,7 +299,7 @@ async fn a_relay_that_becomes_a_client_drops_its_reservations() {
     let kept = request_once(&diallers[0], &relay.local(), &ReachRequest::Keep).await;
     assert!(matches!(kept, Ok(ReachAnswer::Kept { .. })), "{kept:?}");
     relay.reach().network_changed(vec![host(184).ip()]);
-    wait_for_report(&relay, "only asks", |network_report| {
+    wait_for_report(&relay, "enters client mode", |network_report| {
         network_report.role == Role::Client
     })
     .await;

@@ -1,4 +1,4 @@
-//! Sessions: opened through a relay, used, and over at both ends.
+//! Circuits: opened at a relay, used, and closed at both ends.
 
 use super::*;
 use crate::nat::relay::RelayConfig;
@@ -18,7 +18,7 @@ async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>
     let [one, other] = [first + 1, first + 2].map(|n| node(n, config(RoleChoice::Client)));
     for client in [&one, &other] {
         dial(client, &relay).await;
-        wait_for_report(client, "has a place", |network_report| {
+        wait_for_report(client, "has a reservation", |network_report| {
             network_report.relays.len() == 1
         })
         .await;
@@ -71,7 +71,7 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
     // A third client cannot control the session, even with a reservation there.
     let outsider = node(159, config(RoleChoice::Client));
     dial(&outsider, &relay).await;
-    wait_for_report(&outsider, "has a place", |network_report| {
+    wait_for_report(&outsider, "has a reservation", |network_report| {
         network_report.relays.len() == 1
     })
     .await;
@@ -242,7 +242,7 @@ async fn declining_a_session_ends_it_for_the_initiator() {
         .await
         .unwrap();
     soon(ninth.closed()).await;
-    eventually("only those are left that were taken", || {
+    eventually("only accepted circuits are left", || {
         relay.quic_stats().relay.sessions == 8
     })
     .await;

@@ -59,7 +59,7 @@ async fn check_failover_and_recovery(
     soon(other.read_exact(&mut buffer)).await.unwrap();
     assert_eq!(&buffer, b"lost on the way");
     proxy.mute.store(false, Ordering::Relaxed);
-    eventually("it is heard of, and taken again", || {
+    eventually("the path recovers and is used again", || {
         ours.path().borrow().kind == Some(PathKind::Lan)
     })
     .await;
@@ -97,10 +97,10 @@ async fn a_reader_detects_a_silent_path_as_soon_as_a_writer() {
     proxy.mute.store(true, Ordering::Relaxed);
     let muted = tokio::time::Instant::now();
     soon(healthy.wait_for(|healthy| !*healthy)).await.unwrap();
-    assert!(silences.has_changed().unwrap(), "the relays are not told");
+    assert!(silences.has_changed().unwrap(), "the silent path is not reported");
     // The keep-alive of the dialling end is due after 5 s, and its absence would be detected a second later.
     assert!(muted.elapsed() < Duration::from_secs(6), "{:?}", muted.elapsed());
-    // It is believed again as soon as something comes.
+    // The path is healthy again with the next packet.
     proxy.mute.store(false, Ordering::Relaxed);
     soon(healthy.wait_for(|healthy| *healthy)).await.unwrap();
 }
