@@ -60,7 +60,7 @@ use self::connect::Connector;
 use self::reachability::circuits::CircuitTable;
 use self::reachability::service::Service;
 use self::reachability::{Reach, ReachConfig};
-use self::session::PeerSessions;
+use self::session::SessionTable;
 use self::session::header::ConnectionId;
 use self::sideband::Sideband;
 use self::virtual_socket::EndpointFactory;
@@ -86,7 +86,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) sideband: Arc<Sideband>,
     pub(crate) reach: Reach,
     circuits: CircuitTable,
-    pub(crate) sessions: Arc<PeerSessions>,
+    pub(crate) sessions: Arc<SessionTable>,
     pub(crate) connector: Connector,
     /// Limits the paths that peers opened.
     inbound_paths: Arc<FairSemaphore>,
@@ -111,7 +111,7 @@ impl PeerNetwork {
         let relayed = factory.relayed()?;
         let (circuits, closed_circuits) = CircuitTable::new();
         let network = Arc::new_cyclic(|network| Self {
-            sessions: PeerSessions::new(transport, factory, connect::candidates_handler(network.clone())),
+            sessions: SessionTable::new(transport, factory, connect::candidates_handler(network.clone())),
             inbound_paths: FairSemaphore::new(transport.limits.connections),
             transport: transport.clone(),
             path_config,

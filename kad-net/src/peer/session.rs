@@ -42,7 +42,7 @@ use self::windows::Windows;
 use crate::mutex::Mutex;
 use crate::quic::error::code;
 
-pub(crate) use self::all::PeerSessions;
+pub(crate) use self::all::SessionTable;
 pub(crate) use self::paths::Path;
 pub(crate) use self::windows::Window;
 
@@ -64,7 +64,7 @@ pub(crate) struct PeerSession {
     pub(crate) peer: NodeId,
     /// The host or relay from which the peer has opened the session, and when; `None` if this node has.
     inbound: Option<(Source, Instant)>,
-    pub(crate) all: Arc<PeerSessions>,
+    pub(crate) all: Arc<SessionTable>,
     inner: Mutex<Inner>,
     best: watch::Sender<Option<Arc<Path>>>,
     report: watch::Sender<PathReport>,
@@ -108,7 +108,7 @@ impl Drop for SessionGuard {
 }
 
 impl PeerSession {
-    fn new(peer: NodeId, source: Option<Source>, all: Arc<PeerSessions>) -> Arc<Self> {
+    fn new(peer: NodeId, source: Option<Source>, all: Arc<SessionTable>) -> Arc<Self> {
         Arc::new(Self {
             peer,
             inbound: source.map(|source| (source, Instant::now())),

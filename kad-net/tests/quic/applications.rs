@@ -119,7 +119,7 @@ async fn closing_waits_until_the_peer_has_taken_everything() {
 }
 
 #[tokio::test]
-async fn a_stream_that_is_dropped_before_its_end_never_looks_whole() {
+async fn a_stream_that_is_dropped_before_its_end_is_reset() {
     let (a, b) = (node(1), node(2));
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
@@ -233,7 +233,7 @@ async fn datagrams_go_both_ways_and_their_size_is_bounded() {
 }
 
 #[tokio::test]
-async fn several_connections_share_a_path_and_do_not_meet() {
+async fn several_connections_share_a_path_without_mixing_their_data() {
     let (a, b) = (node(1), node(2));
     let mut pairs = Vec::new();
     for n in 0..5 {

@@ -365,11 +365,11 @@ async fn both_may_connect_to_each_other_at_once() {
     let stream = soon(here.open()).await.unwrap();
     let (mut read, mut write) = tokio::io::split(stream);
     soon(write.write_all(b"hello")).await.unwrap();
-    let mut heard = [0; 5];
+    let mut received = [0; 5];
     let mut stream = soon(accepted.accept()).await.unwrap();
-    soon(stream.read_exact(&mut heard)).await.unwrap();
-    soon(stream.write_all(&heard)).await.unwrap();
-    soon(read.read_exact(&mut heard)).await.unwrap();
+    soon(stream.read_exact(&mut received)).await.unwrap();
+    soon(stream.write_all(&received)).await.unwrap();
+    soon(read.read_exact(&mut received)).await.unwrap();
     for connection in [&there, &here] {
         path(connection, "is direct", |report| {
             report.kind.is_some_and(|kind| kind != PathKind::Relayed)

@@ -34,7 +34,7 @@ const MAX_INBOUND_PEERS: usize = 96;
 const MAX_LISTENERS: usize = 256;
 
 /// The sessions of a transport.
-pub(crate) struct PeerSessions {
+pub(crate) struct SessionTable {
     pub(crate) local: NodeId,
     pub(crate) limits: QuicLimits,
     inner: Mutex<Inner>,
@@ -69,7 +69,7 @@ impl Inner {
     }
 }
 
-impl PeerSessions {
+impl SessionTable {
     pub(crate) fn new(
         transport: &TransportState,
         endpoints: EndpointFactory,

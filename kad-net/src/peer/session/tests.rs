@@ -361,7 +361,7 @@ async fn a_session_without_connections_ends() {
 }
 
 #[tokio::test]
-async fn unused_sessions_make_room_for_new_ones() {
+async fn unused_sessions_are_evicted_for_new_ones() {
     let a = node(1, TIMEOUT);
     let all = &a.peers.sessions;
     let id = |n: usize| {

@@ -62,8 +62,8 @@ impl Attacker {
     }
 
     fn assert_received_nothing(&self) {
-        let heard = self.0.recv_from(&mut [0; 2000]);
-        assert_eq!(heard.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+        let received = self.0.recv_from(&mut [0; 2000]);
+        assert_eq!(received.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     }
 }
 

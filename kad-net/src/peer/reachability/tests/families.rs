@@ -25,7 +25,7 @@ fn contact_in(node: &QuicTransport, family: Family) -> Contact<QuicAddress> {
 }
 
 #[tokio::test]
-async fn a_server_that_knows_another_one_in_one_family_goes_and_looks_in_the_other() {
+async fn a_server_dials_the_claimed_address_of_a_peer_in_the_other_family() {
     let (subject, other) = (of_both(201), of_both(202));
     let known = contact_in(&other, Family::V4);
     link(&subject, &known).await;
@@ -52,8 +52,8 @@ async fn a_false_claim_about_a_peer_is_not_passed_on() {
         .reached
         .claim(now, known.id, socket(&third, Family::V6));
     eventually("it is processed", || subject.stats().wrong_identity > 0).await;
-    let place = subject.state.reached.place(now, &known.id, Family::V6);
-    assert_eq!(place, None);
+    let reached = subject.state.reached.place(now, &known.id, Family::V6);
+    assert_eq!(reached, None);
 }
 
 #[tokio::test]
@@ -75,7 +75,7 @@ async fn a_connection_in_the_wanted_family_replaces_another() {
 }
 
 #[tokio::test]
-async fn half_of_the_peers_of_both_families_are_met_in_each() {
+async fn dual_stack_peers_are_dialled_in_both_families() {
     let subject = of_both(208);
     let mut met = Vec::new();
     for n in 209..217 {

@@ -67,7 +67,7 @@ async fn a_quiet_node_asks_no_peer_even_if_it_cannot_be_reached() {
 }
 
 #[tokio::test]
-async fn strangers_that_call_make_a_node_serve() {
+async fn unsolicited_connections_put_a_node_into_server_mode() {
     let subject = node(10, config(RoleChoice::Auto));
     assert_eq!(subject.reach().network_report().borrow().role, Role::Client);
     let diallers: Vec<_> = (11..14).map(|n| node(n, ReachConfig::default())).collect();
@@ -99,7 +99,7 @@ async fn strangers_that_call_make_a_node_serve() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
+async fn connections_from_contacted_hosts_prove_no_reachability() {
     let subject = node(15, config(RoleChoice::Auto));
     let diallers: Vec<_> = (16..20).map(|n| node(n, ReachConfig::default())).collect();
     for dialler in &diallers {
@@ -130,7 +130,7 @@ async fn a_node_that_has_called_its_callers_first_proves_nothing_by_them() {
 }
 
 #[tokio::test]
-async fn probes_of_nodes_that_it_never_contacted_make_a_node_serve() {
+async fn unsolicited_probes_put_a_node_into_server_mode() {
     let helpers = servers(21..29).await;
     let subject = node(30, config(RoleChoice::Auto));
     dial(&subject, &helpers[0]).await;
@@ -234,7 +234,7 @@ async fn a_port_mapping_is_reported_as_such() {
 }
 
 #[tokio::test]
-async fn a_server_behind_a_nat_reminds_it_that_it_is_there() {
+async fn a_server_behind_a_nat_keeps_its_mapping_alive() {
     // All see the node at an address of a router, and have it probed there by others; a router brings the probes in.
     let outside: SocketAddr = "127.0.170.9:4444".parse().unwrap();
     let inside: Arc<std::sync::OnceLock<SocketAddr>> = Arc::default();

@@ -27,7 +27,7 @@ async fn relay_and_clients(first: u8, relay: RelayConfig) -> [Arc<QuicTransport>
 }
 
 #[tokio::test]
-async fn two_that_cannot_be_dialled_meet_at_a_relay() {
+async fn two_clients_share_a_circuit_at_a_relay() {
     let [relay, one, other] = relay_and_clients(91, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
     let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
@@ -105,7 +105,7 @@ async fn two_that_cannot_be_dialled_meet_at_a_relay() {
 }
 
 #[tokio::test]
-async fn a_session_whose_time_is_over_is_so_at_both_ends() {
+async fn an_expired_circuit_is_closed_at_both_ends() {
     let limits = RelayConfig {
         session: Duration::from_millis(100),
         ..RelayConfig::default()
@@ -122,7 +122,7 @@ async fn a_session_whose_time_is_over_is_so_at_both_ends() {
 }
 
 #[tokio::test]
-async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
+async fn a_circuit_beyond_its_byte_limit_is_closed_at_both_ends() {
     let limits = RelayConfig {
         session_bytes: 100,
         ..RelayConfig::default()
@@ -144,7 +144,7 @@ async fn a_session_whose_bytes_are_used_up_is_over_at_both_ends() {
 }
 
 #[tokio::test]
-async fn the_end_of_one_end_or_of_the_relay_ends_a_session() {
+async fn a_circuit_closes_when_an_end_or_the_relay_shuts_down() {
     let [relay, one, other] = relay_and_clients(100, RelayConfig::default()).await;
     let mut arrivals = other.peers.circuits.intercept();
     let opened = soon(Circuit::open(&one.peers, &relay.local(), other.local().id))
