@@ -15,14 +15,14 @@
 //!
 //! 1. B gets no probe from a host that it has not contacted, so it stays in client mode and makes reservations at relays
 //!    (`reachability/service.rs`). Its peer record lists the relays and its candidate addresses.
-//! 2. A starts a search with that record (`connect/dialer.rs`). It dials the addresses (`connect/direct.rs`), and at the
+//! 2. A starts a search with that record (`connect/search.rs`). It dials the addresses (`connect/direct.rs`), and at the
 //!    same time asks a relay for a circuit, which the relay announces to B (`reachability/circuits.rs`).
 //! 3. A makes a QUIC handshake with B through the circuit. The result is the first path (`connect/relayed.rs`).
 //! 4. A requests the application connection on that path (`session.rs`), and B passes it to its listener.
 //! 5. Both exchange candidate addresses on the path (`connect/candidates.rs`). The relay then signals both to send
 //!    packets to each other at the same time, which opens both NATs (`connect/hole_punch.rs`). A direct handshake
 //!    yields the second path.
-//! 6. The session prefers the direct path (`session/paths.rs`). The application connection migrates to it
+//! 6. The session prefers the direct path (`session/path_selection.rs`). The application connection migrates to it
 //!    (`virtual_socket.rs`), and the relayed path is closed with its circuit.
 //! 7. If the path falls silent or is lost, A continues at step 2. Streams stall meanwhile, and lose nothing.
 //!

@@ -1,7 +1,7 @@
 //! Finds paths to a peer: direct ones, relayed ones, and better ones by hole punching (DCUtR).
 //!
 //! ```text
-//!   connect ─► dialer ─┬─ direct: the addresses of its peer record, in parallel ─► path
+//!   connect ─► search ─┬─ direct: the addresses of its peer record, in parallel ─► path
 //!                      └─ relayed: a circuit at one of its relays ─► handshake ──► path (relayed)
 //!                                                                        │
 //!                                  exchange of candidates, end to end ◄──┘
@@ -19,13 +19,13 @@
 
 mod candidates;
 
-mod dialer;
 mod direct;
 mod error;
 mod hole_punch;
 mod limits;
+mod relay_selection;
 mod relayed;
-mod relays;
+mod search;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -35,10 +35,10 @@ use std::sync::{Arc, Weak};
 use kad_core::{Instant, NodeId};
 use tokio::sync::{Semaphore, watch};
 
-pub(crate) use self::dialer::update;
+pub(crate) use self::search::update;
 
-use self::dialer::Search;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
+use self::search::Search;
 use super::PeerNetwork;
 use super::reachability::ReachConfig;
 use super::session::accept::ReachHandler;
@@ -155,7 +155,7 @@ pub(crate) async fn connect(
     let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
     let connection = guard.session().new_connection(protocol)?;
-    let mut pending = dialer::start(network, to, peer_record, hints)?;
+    let mut pending = search::start(network, to, peer_record, hints)?;
     tokio::select! {
         biased;
         opened = guard.session().open(&connection) => opened.map(|()| connection),

@@ -16,13 +16,13 @@
 //! unused paths at once, so that the two ends do not close each other's choice.
 
 pub(crate) mod accept;
-mod all;
 pub(crate) mod connection;
 pub(crate) mod header;
 pub(crate) mod listener;
 mod maintain;
 pub(crate) mod path;
-mod paths;
+mod path_selection;
+mod table;
 pub(crate) mod windows;
 
 use std::collections::HashMap;
@@ -42,8 +42,8 @@ use self::windows::Windows;
 use crate::mutex::Mutex;
 use crate::quic::error::code;
 
-pub(crate) use self::all::SessionTable;
-pub(crate) use self::paths::Path;
+pub(crate) use self::path_selection::Path;
+pub(crate) use self::table::SessionTable;
 pub(crate) use self::windows::Window;
 
 /// Connections with one peer, inbound ones included. Full: a further one is refused.

@@ -1,11 +1,11 @@
 //! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a script.
 
 mod abuse;
+mod circuits;
 mod families;
 mod moves;
 mod reservations;
 mod roles;
-mod sessions;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

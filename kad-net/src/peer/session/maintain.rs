@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::connection::{ConnectionError, ConnectionState};
-use super::paths::Traffic;
+use super::path_selection::Traffic;
 use super::{Inner, PeerSession};
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;

@@ -369,7 +369,7 @@ async fn unused_sessions_are_evicted_for_new_ones() {
         id[..8].copy_from_slice(&n.to_be_bytes());
         NodeId::from_bytes(id)
     };
-    let mut guards: Vec<_> = (0..all::MAX_PEERS)
+    let mut guards: Vec<_> = (0..table::MAX_PEERS)
         .map(|n| all.get_or_open(id(n)).unwrap())
         .collect();
     assert!(matches!(all.get_or_open(id(1000)), Err(ConnectError::TooMany)));

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::error::DialError;
-use super::{AddressHints, direct, relayed, relays};
+use super::{AddressHints, direct, relay_selection, relayed};
 use crate::mutex::Mutex;
 use crate::peer::PeerNetwork;
 use crate::peer::session::connection::error::ConnectError;
@@ -182,7 +182,7 @@ async fn try_all(
         hints,
         generation,
     } = search.input.lock().clone();
-    let relays = relays::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
+    let relays = relay_selection::usable_relays(&peer_record, |ip| !network.transport.is_unroutable(ip));
     let mut errors = Vec::new();
     if relays.is_empty() && !peer_record.relays.is_empty() {
         errors.push(DialError::OtherFamily);
