@@ -14,9 +14,8 @@ use crate::quic::address::QuicAddress;
 use crate::transport::WireAddress as _;
 use crate::wire::peer_record::PeerRecord;
 
-/// The relays of a peer record, each in one address family. `has_route` says whether this machine can send to a host. IPv6 comes
-/// first, as it is easiest to punch, and the families alternate, as one of them may be broken. Unreachable relays are
-/// left out.
+/// The relays of a peer record, each in one address family. IPv6 comes first, as it is easiest to punch, and the
+/// families alternate, as one of them may be broken. Relays without a route from this machine are left out.
 pub(crate) fn usable_relays(
     peer_record: &PeerRecord<QuicAddress>,
     has_route: impl Fn(IpAddr) -> bool,

@@ -96,7 +96,8 @@ pub(crate) async fn serve(session: Arc<PeerSession>, path: Arc<Path>, alive: Tas
     session.wake();
 }
 
-/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds the number of these tasks.
+/// Serves one control stream, whose header has to arrive in time. The limit on open streams bounds the number of
+/// these tasks.
 async fn serve_stream(
     session: Arc<PeerSession>,
     path: Arc<Path>,
