@@ -1,7 +1,7 @@
 //! Finds paths to a peer: direct ones, relayed ones, and better ones by hole punching (DCUtR).
 //!
 //! ```text
-//!   connect ─► dialer ─┬─ direct: the addresses of its peer record, in parallel ─► path
+//!   connect ─► search ─┬─ direct: the addresses of its peer record, in parallel ─► path
 //!                      └─ relayed: a circuit at one of its relays ─► handshake ──► path (relayed)
 //!                                                                        │
 //!                                  exchange of candidates, end to end ◄──┘
@@ -18,43 +18,42 @@
 //! one host.
 
 mod candidates;
-mod circuit;
-mod dialer;
+
 mod direct;
 mod error;
 mod hole_punch;
 mod limits;
+mod relay_selection;
 mod relayed;
-mod relays;
+mod search;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use kad_core::{Instant, NodeId};
 use tokio::sync::{Semaphore, watch};
 
-pub(crate) use self::dialer::update;
+pub(crate) use self::search::update;
 
-use self::circuit::Circuits;
-use self::dialer::Search;
 use self::limits::{PunchBackoff, attempt_limiter, dial_limiter};
+use self::search::Search;
 use super::PeerNetwork;
 use super::reachability::ReachConfig;
-use super::reachability::circuits::RelayNotification;
+use super::session::accept::ReachHandler;
 use super::session::connection::Connection;
 use super::session::connection::error::ConnectError;
 use super::session::connection::protocol::Protocol;
-use super::session::path::{Path, PathKind};
+use super::session::path::{PathInfo, PathKind};
 use crate::mutex::Mutex;
 use crate::nat::rate_limit::TargetLimiter;
 use crate::quic::address::{QuicAddress, canonical};
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
 
-/// Concurrent requests of peers about candidates. Full: refused as busy.
-const MAX_ASKED: usize = 64;
+/// Concurrent candidate exchanges that peers have started. Full: refused as busy.
+const MAX_EXCHANGES: usize = 64;
 
 /// Addresses of a peer from third parties. Its own record could name any address in the reader's network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,16 +72,13 @@ pub(crate) struct Connector {
     public: AtomicBool,
     /// The search for each peer, at most one for each session.
     searches: Mutex<HashMap<NodeId, Arc<Search>>>,
-    circuits: Arc<Circuits>,
+
     dials: Mutex<TargetLimiter>,
     attempts: Mutex<TargetLimiter>,
     punch_backoff: Mutex<PunchBackoff>,
-    asked: Arc<Semaphore>,
+    exchanges: Arc<Semaphore>,
     /// Counts changes of the local network.
     changes: watch::Sender<u64>,
-    /// The NAT mapping behaviour in tests.
-    #[cfg(test)]
-    class: Mutex<Option<crate::nat::observation::NatClass>>,
 }
 
 impl Connector {
@@ -90,14 +86,12 @@ impl Connector {
         Self {
             public: AtomicBool::new(config.scope == Scope::Global),
             searches: Mutex::default(),
-            circuits: Arc::default(),
+
             dials: Mutex::new(dial_limiter()),
             attempts: Mutex::new(attempt_limiter()),
             punch_backoff: Mutex::default(),
-            asked: Arc::new(Semaphore::new(MAX_ASKED)),
+            exchanges: Arc::new(Semaphore::new(MAX_EXCHANGES)),
             changes: watch::Sender::new(0),
-            #[cfg(test)]
-            class: Mutex::default(),
         }
     }
 
@@ -110,11 +104,11 @@ impl Connector {
     }
 
     /// The node moved from a private network to the internet, where third parties need protection.
-    pub(crate) fn went_public(&self) {
+    pub(crate) fn enter_public_scope(&self) {
         self.public.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a host that another node named may be dialled now; if so, it counts.
+    /// Whether a host that another node named may be dialled now. If so, the dial counts against the rate limits.
     pub(crate) fn may_dial(&self, now: Instant, to: IpAddr) -> bool {
         let scope = self.scope();
         // Private networks need no protection.
@@ -127,49 +121,26 @@ impl Connector {
     }
 }
 
-/// Handles notifications of relays and requests of peers, until the transport closes.
-pub(crate) fn begin(network: &Arc<PeerNetwork>, config: &ReachConfig) {
-    let weak = Arc::downgrade(network);
-    let on_reach = move |asked| {
-        if let Some(network) = weak.upgrade() {
-            relayed::asked(&network, asked);
+/// Answers the candidate exchanges of peers, as long as the network exists.
+pub(crate) fn candidates_handler(network: Weak<PeerNetwork>) -> ReachHandler {
+    Box::new(move |stream| {
+        if let Some(network) = network.upgrade() {
+            relayed::on_candidates_request(&network, stream);
         }
-    };
-    // This is the only handler.
-    let _ = network.sessions.on_reach.set(Box::new(on_reach));
-    if config.is_unattended() {
-        return;
-    }
-    let Some(mut arrivals) = network.reach.arrivals() else {
-        return;
-    };
-    let weak = Arc::downgrade(network);
-    tokio::spawn(async move {
-        while let Some(arrival) = arrivals.recv().await {
-            let Some(network) = weak.upgrade() else { break };
-            match arrival {
-                RelayNotification::Session(opened) => relayed::arrived(&network, opened),
-                RelayNotification::Go { relay, session, wait } => {
-                    network.connector.circuits.go(relay, session, wait);
-                }
-            }
-        }
-    });
+    })
 }
 
-/// A path that a peer has opened from this address.
-pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> Path {
-    if let Some(circuit) = network.connector.circuits.of(from) {
-        return circuit.path(network, false);
-    }
-    Path {
+/// Describes a path that a peer has opened from this address.
+pub(crate) fn inbound_path(network: &PeerNetwork, from: SocketAddr) -> PathInfo {
+    match network.circuits.get(from) {
+        Some(circuit) => relayed::path_info(&circuit, false),
         // The worst direct kind until the peer reports its own, so that no stream moves to it and back.
-        kind: PathKind::Punched,
-        relay: None,
-        remote: canonical(from),
-        dialled: false,
-        why: "punched through; the peer dialled".into(),
-        keep: None,
+        None => PathInfo::direct(
+            PathKind::Punched,
+            canonical(from),
+            false,
+            "punched through; the peer dialled",
+        ),
     }
 }
 
@@ -181,10 +152,10 @@ pub(crate) async fn connect(
     hints: &AddressHints,
     protocol: Protocol,
 ) -> Result<Connection, ConnectError> {
-    let guard = network.sessions.with(to)?;
+    let guard = network.sessions.get_or_open(to)?;
     // The search lasts while the session has connections.
-    let connection = guard.session().begin(protocol)?;
-    let mut pending = dialer::begin(network, to, peer_record, hints)?;
+    let connection = guard.session().new_connection(protocol)?;
+    let mut pending = search::start(network, to, peer_record, hints)?;
     tokio::select! {
         biased;
         opened = guard.session().open(&connection) => opened.map(|()| connection),

@@ -7,7 +7,7 @@
 //!                      └─ maintain: one task with all timers
 //! ```
 //!
-//! Each path is a QUIC connection of its own, which either end has dialled. `peer/connect` adds paths
+//! Each path is a QUIC connection of its own, which either end has dialled. `connect` adds paths
 //! ([`PeerSession::add_path`]); they are removed when they die or a better one is in use. Connections follow the best
 //! path ([`PeerSession::best`]).
 //!
@@ -16,13 +16,13 @@
 //! unused paths at once, so that the two ends do not close each other's choice.
 
 pub(crate) mod accept;
-mod all;
 pub(crate) mod connection;
 pub(crate) mod header;
 pub(crate) mod listener;
 mod maintain;
 pub(crate) mod path;
-mod paths;
+mod path_selection;
+mod table;
 pub(crate) mod windows;
 
 use std::collections::HashMap;
@@ -31,20 +31,20 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kad_core::{NodeId, Source};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use self::connection::{ConnectError, Connection, ConnectionError, Protocol, State};
+use self::connection::{ConnectError, Connection, ConnectionError, ConnectionState, Protocol};
 use self::header::{Answer, ConnectionId, Header};
-use self::path::{Path, PathReport};
-use crate::quic::error::code;
-
-pub(crate) use self::all::PeerSessions;
-pub(crate) use self::paths::LivePath;
-pub(crate) use self::windows::Window;
-
+use self::path::{PathInfo, PathReport};
 use self::windows::Windows;
 use crate::mutex::Mutex;
+use crate::quic::error::code;
+
+pub(crate) use self::path_selection::Path;
+pub(crate) use self::table::SessionTable;
+pub(crate) use self::windows::Window;
 
 /// Connections with one peer, inbound ones included. Full: a further one is refused.
 pub(crate) const MAX_CONNECTIONS: usize = 32;
@@ -54,35 +54,35 @@ pub(crate) const MAX_CONNECTIONS: usize = 32;
 const MAX_PATHS: usize = 8;
 
 /// Two dials in opposite directions within this time count as simultaneous, as in the pool.
-const SIMULTANEOUS: Duration = Duration::from_secs(2);
+const SIMULTANEOUS_DIAL_WINDOW: Duration = Duration::from_secs(2);
 
 /// The best path, if there is one.
-pub(crate) type Best = watch::Receiver<Option<Arc<LivePath>>>;
+pub(crate) type Best = watch::Receiver<Option<Arc<Path>>>;
 
 /// The session with one peer.
 pub(crate) struct PeerSession {
     pub(crate) peer: NodeId,
     /// The host or relay from which the peer has opened the session, and when; `None` if this node has.
     inbound: Option<(Source, Instant)>,
-    pub(crate) all: Arc<PeerSessions>,
+    pub(crate) all: Arc<SessionTable>,
     inner: Mutex<Inner>,
-    best: watch::Sender<Option<Arc<LivePath>>>,
+    best: watch::Sender<Option<Arc<Path>>>,
     report: watch::Sender<PathReport>,
     needs_path: watch::Sender<bool>,
     healthy: watch::Sender<bool>,
     /// The flow-control windows of its connections.
     pub(crate) windows: Windows,
-    /// The peer has asked for a connection.
-    connected: Notify,
-    /// Wakes the maintenance task.
-    news: Notify,
+    /// The peer has requested a connection.
+    connection_added: Notify,
+    wakeup: Notify,
 }
 
+#[derive(Default)]
 struct Inner {
-    paths: Vec<Arc<LivePath>>,
+    paths: Vec<Arc<Path>>,
     /// Paths so far; the number of the next one.
-    numbered: u64,
-    connections: HashMap<ConnectionId, Arc<State>>,
+    path_counter: u64,
+    connections: HashMap<ConnectionId, Arc<ConnectionState>>,
     /// Guards of tasks that connect or search for a path.
     guards: usize,
     pathless_since: Option<Instant>,
@@ -103,32 +103,24 @@ impl SessionGuard {
 impl Drop for SessionGuard {
     fn drop(&mut self) {
         self.0.inner.lock().guards -= 1;
-        self.0.news.notify_one();
+        self.0.wake();
     }
 }
 
 impl PeerSession {
-    fn new(peer: NodeId, caller: Option<Source>, all: Arc<PeerSessions>) -> Arc<Self> {
+    fn new(peer: NodeId, source: Option<Source>, all: Arc<SessionTable>) -> Arc<Self> {
         Arc::new(Self {
             peer,
-            inbound: caller.map(|caller| (caller, Instant::now())),
-            windows: all.windows.of_another(),
+            inbound: source.map(|source| (source, Instant::now())),
+            windows: all.windows.for_new_peer(),
             all,
-            inner: Mutex::new(Inner {
-                paths: Vec::new(),
-                numbered: 0,
-                connections: HashMap::new(),
-                guards: 0,
-                pathless_since: None,
-                unused_since: None,
-                ended: false,
-            }),
+            inner: Mutex::default(),
             best: watch::Sender::new(None),
-            report: watch::Sender::new(PathReport::of_none("no path yet: looking for one", 0)),
+            report: watch::Sender::new(PathReport::without_path("no path yet: looking for one", 0)),
             needs_path: watch::Sender::new(false),
             healthy: watch::Sender::new(false),
-            connected: Notify::new(),
-            news: Notify::new(),
+            connection_added: Notify::new(),
+            wakeup: Notify::new(),
         })
     }
 
@@ -169,39 +161,40 @@ impl PeerSession {
 
     /// Adds a path on which the peer is authenticated, and serves it. Returns whether it was accepted; if not, it is
     /// closed.
-    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, path: Path) -> bool {
+    pub(crate) fn add_path(self: &Arc<Self>, connection: quinn::Connection, info: PathInfo) -> bool {
         let Some(alive) = self.all.token() else {
             connection.close(code::SHUTDOWN, b"");
             return false;
         };
-        let dialled = path.dialled;
-        let live = {
+        let dialled = info.dialled;
+        let path = {
             let mut inner = self.inner.lock();
-            inner.drop_dead();
-            let full = inner.paths.len() >= MAX_PATHS && !inner.make_room(self.best.borrow().as_ref());
+            inner.remove_closed_paths();
+            let full =
+                inner.paths.len() >= MAX_PATHS && !inner.evict_unused_path(self.best.borrow().as_ref());
             if inner.ended || full {
                 drop(inner);
                 connection.close(code::BUSY, b"");
                 return false;
             }
-            inner.numbered += 1;
-            let live = Arc::new(LivePath::new(connection, path, inner.numbered));
-            inner.paths.push(live.clone());
-            live
+            inner.path_counter += 1;
+            let path = Arc::new(Path::new(connection, info, inner.path_counter));
+            inner.paths.push(path.clone());
+            path
         };
         if dialled {
-            tokio::spawn(accept::report_kind(live.clone(), alive.clone()));
+            tokio::spawn(accept::report_kind(path.clone(), alive.clone()));
         }
-        tokio::spawn(accept::serve(self.clone(), live, alive));
-        self.news.notify_one();
+        tokio::spawn(accept::serve(self.clone(), path, alive));
+        self.wake();
         // The caller may use it at once.
-        self.choose();
+        self.select_path();
         true
     }
 
-    /// A path died or became unused.
+    /// Wakes the maintenance task.
     pub(crate) fn wake(&self) {
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// The local network has changed. All paths are suspect, so that any new one is preferred.
@@ -209,19 +202,20 @@ impl PeerSession {
         for path in &self.inner.lock().paths {
             path.mark_suspect();
         }
-        self.choose();
+        self.select_path();
     }
 
     /// Adds a connection, which needs a path from now on. Dropping it closes it at both ends.
     ///
     /// # Errors
     /// [`ConnectError::TooMany`], [`ConnectError::Closed`].
-    pub(crate) fn begin(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
-        let state = self.take_in(self.all.draw_id(), protocol, true)?;
+    pub(crate) fn new_connection(self: &Arc<Self>, protocol: Protocol) -> Result<Connection, ConnectError> {
+        let state = self.insert_connection(self.all.new_connection_id(), protocol, true)?;
         Ok(Connection::new(state))
     }
 
-    /// Opens it over the best path, or the first one found within `QuicLimits::path_timeout`.
+    /// Requests a new connection from the peer over the best path, or the first one found within
+    /// `QuicLimits::path_timeout`.
     ///
     /// # Errors
     /// The refusal of the peer. The connection is removed then.
@@ -232,20 +226,20 @@ impl PeerSession {
             protocol: protocol.clone(),
         };
         let mut best = self.best();
-        let mut ended = state.ended();
-        let deadline = self.all.stream_deadline;
+
+        let deadline = self.all.limits.stream_deadline;
         let alive = self.all.token().ok_or(ConnectError::Closed)?;
         // Its handshake runs at the same time.
         tokio::spawn(state.clone().run(alive, None));
         loop {
             let path = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
-                path = some_path(&mut best) => path,
+                error = state.closed() => return Err(ConnectError::from_end(error)),
+                path = wait_for_path(&mut best) => path,
             };
             let answer = tokio::select! {
-                error = ended_with(&mut ended) => return Err(ConnectError::of_end(error)),
+                error = state.closed() => return Err(ConnectError::from_end(error)),
                 // Repeated over the better path; the id shows that it is the same connection.
-                () = another_path(&mut best, &path) => continue,
+                () = wait_for_other_path(&mut best, &path) => continue,
                 answer = tokio::time::timeout(deadline, accept::ask(&path, &header)) => answer,
             };
             let Ok(answer) = answer else {
@@ -254,9 +248,9 @@ impl PeerSession {
                     continue;
                 }
                 // The peer may have accepted it, and has to learn that it is closed.
-                self.forget(state, ConnectionError::ClosedHere);
+                self.close_connection(state, ConnectionError::ClosedHere);
                 return Err(ConnectError::Unreachable {
-                    reason: "the peer did not answer when it was asked for a connection".to_owned(),
+                    reason: "the peer did not answer the request for a connection".to_owned(),
                 });
             };
             let error = match answer {
@@ -264,7 +258,7 @@ impl PeerSession {
                     state.is_accepted.store(true, Relaxed);
                     return match tokio::time::timeout(deadline, state.quic()).await {
                         Ok(Ok(_)) => Ok(()),
-                        Ok(Err(error)) => Err(ConnectError::of_end(error)),
+                        Ok(Err(error)) => Err(ConnectError::from_end(error)),
                         Err(_) => Err(ConnectError::Unreachable {
                             reason: "the peer was reached, but no connection was made".to_owned(),
                         }),
@@ -273,45 +267,43 @@ impl PeerSession {
                 Ok(Some(Answer::NotListening)) => ConnectError::NotListening { protocol },
                 Ok(Some(Answer::Busy)) => ConnectError::Busy,
                 Ok(None) => ConnectError::Unreachable {
-                    reason: "the peer does not understand what it was asked".to_owned(),
+                    reason: "the peer does not understand the request for a connection".to_owned(),
                 },
                 Err(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == code::BUSY => {
                     ConnectError::Busy
                 }
                 Err(_) => {
-                    self.news.notify_one();
-                    another_path(&mut best, &path).await;
+                    self.wake();
+                    wait_for_other_path(&mut best, &path).await;
                     continue;
                 }
             };
-            self.forget(state, ConnectionError::ClosedHere);
+            self.close_connection(state, ConnectionError::ClosedHere);
             return Err(error);
         }
     }
 
     /// The connection with this id.
-    pub(crate) fn connection(&self, id: &ConnectionId) -> Option<Arc<State>> {
+    pub(crate) fn connection(&self, id: &ConnectionId) -> Option<Arc<ConnectionState>> {
         self.inner.lock().connections.get(id).cloned()
     }
 
-    /// The same, as soon as the peer has requested it.
-    pub(crate) async fn asked(&self, id: &ConnectionId) -> Arc<State> {
+    /// Waits until the peer has requested the connection with this id.
+    pub(crate) async fn wait_for_connection(&self, id: &ConnectionId) -> Arc<ConnectionState> {
         loop {
-            let connected = self.connected.notified();
-            tokio::pin!(connected);
-            // Enabled first, so that no notification is missed.
-            connected.as_mut().enable();
+            // Created first, so that no notification is missed.
+            let connection_added = self.connection_added.notified();
             if let Some(state) = self.connection(id) {
                 return state;
             }
-            connected.await;
+            connection_added.await;
         }
     }
 
     /// A peer requests a connection.
-    pub(crate) fn connected(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
+    pub(crate) fn on_connect_request(self: &Arc<Self>, id: ConnectionId, protocol: Protocol) -> Answer {
         if let Some(state) = self.connection(&id) {
-            // Repeated over another path.
+            // The request is repeated over another path.
             return if !state.dialled && state.protocol == protocol {
                 Answer::Accepted
             } else {
@@ -321,56 +313,51 @@ impl PeerSession {
         let Some(listener) = self.all.listener(&protocol) else {
             return Answer::NotListening;
         };
-        let is_closed = listener.is_closed();
-        let Ok(place) = listener.try_reserve_owned() else {
-            return if is_closed {
-                Answer::NotListening
-            } else {
-                Answer::Busy
-            };
+        let permit = match listener.try_reserve_owned() {
+            Ok(permit) => permit,
+            Err(TrySendError::Closed(_)) => return Answer::NotListening,
+            Err(TrySendError::Full(_)) => return Answer::Busy,
         };
         let Some(alive) = self.all.token() else {
             return Answer::Busy;
         };
-        match self.take_in(id, protocol, false) {
-            Ok(state) => {
-                tokio::spawn(state.run(alive, Some(place)));
-                self.connected.notify_waiters();
-                Answer::Accepted
-            }
-            Err(_) => Answer::Busy,
-        }
+        let Ok(state) = self.insert_connection(id, protocol, false) else {
+            return Answer::Busy;
+        };
+        tokio::spawn(state.run(alive, Some(permit)));
+        self.connection_added.notify_waiters();
+        Answer::Accepted
     }
 
     /// Ends and removes a connection.
-    pub(crate) fn forget(&self, state: &Arc<State>, error: ConnectionError) {
+    pub(crate) fn close_connection(&self, state: &Arc<ConnectionState>, error: ConnectionError) {
         state.end(error);
         let mut inner = self.inner.lock();
-        let Some(known) = inner.connections.get(&state.id) else {
-            return;
-        };
-        if !Arc::ptr_eq(known, state) {
-            return;
+        if inner
+            .connections
+            .get(&state.id)
+            .is_some_and(|known| Arc::ptr_eq(known, state))
+        {
+            inner.connections.remove(&state.id);
+            drop(inner);
+            self.wake();
         }
-        inner.connections.remove(&state.id);
-        drop(inner);
-        self.news.notify_one();
     }
 
     /// The peer's node has shut down, so no other path leads to its connections.
     pub(crate) fn peer_has_shut_down(&self) {
         let connections: Vec<_> = self.inner.lock().connections.values().cloned().collect();
         for state in connections {
-            self.forget(&state, ConnectionError::ClosedByPeer);
+            self.close_connection(&state, ConnectionError::ClosedByPeer);
         }
     }
 
-    fn take_in(
+    fn insert_connection(
         self: &Arc<Self>,
         id: ConnectionId,
         protocol: Protocol,
         dialled: bool,
-    ) -> Result<Arc<State>, ConnectError> {
+    ) -> Result<Arc<ConnectionState>, ConnectError> {
         let mut inner = self.inner.lock();
         if inner.ended {
             return Err(ConnectError::Closed);
@@ -378,7 +365,7 @@ impl PeerSession {
         if inner.connections.len() >= MAX_CONNECTIONS || inner.connections.contains_key(&id) {
             return Err(ConnectError::TooMany);
         }
-        let state = State::new(id, protocol, dialled, self.clone());
+        let state = ConnectionState::new(id, protocol, dialled, self.clone());
         inner.connections.insert(id, state.clone());
         inner.unused_since = None;
         // Sent under the lock, so that the latest value is the last one.
@@ -389,7 +376,7 @@ impl PeerSession {
 }
 
 /// Waits for the best path. Never resolves once the session is dropped.
-pub(crate) async fn some_path(best: &mut Best) -> Arc<LivePath> {
+pub(crate) async fn wait_for_path(best: &mut Best) -> Arc<Path> {
     match best.wait_for(Option::is_some).await.map(|path| path.clone()) {
         Ok(Some(path)) => path,
         _ => std::future::pending().await,
@@ -397,18 +384,10 @@ pub(crate) async fn some_path(best: &mut Best) -> Arc<LivePath> {
 }
 
 /// Waits until the best path differs from this one, or none is left.
-pub(crate) async fn another_path(best: &mut Best, than: &LivePath) {
-    let other = |path: &Option<Arc<LivePath>>| path.as_ref().is_none_or(|path| path.number != than.number);
+pub(crate) async fn wait_for_other_path(best: &mut Best, than: &Path) {
+    let other = |path: &Option<Arc<Path>>| path.as_ref().is_none_or(|path| path.number != than.number);
     if best.wait_for(other).await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-/// Waits for the end of a connection. Returns the reason.
-pub(crate) async fn ended_with(ended: &mut watch::Receiver<Option<ConnectionError>>) -> ConnectionError {
-    match ended.wait_for(Option::is_some).await.map(|error| error.clone()) {
-        Ok(Some(error)) => error,
-        _ => ConnectionError::TransportClosed,
     }
 }
 

@@ -1,31 +1,31 @@
 //! Hole punching beside a relayed path: carries out the actions of [`Punch`].
 
-use std::future::Future;
-use std::net::{IpAddr, SocketAddr};
+use std::collections::HashMap;
+
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use kad_core::NodeId;
 use quinn::Connection;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::candidates::own;
-use super::circuit::Circuit;
-use super::direct::{discard, shake_hands};
-use crate::nat::candidates::Candidate;
+use super::candidates::{self, Candidates};
+use super::direct::open_path;
+use crate::nat::candidates::Meeting;
 use crate::nat::coordinator::ONCE_IN;
-use crate::nat::observation::{Family, NatClass};
+use crate::nat::observation::Family;
 use crate::nat::punch::{Action, Dialler, Event, Punch, Setup};
 use crate::peer::PeerNetwork;
-use crate::peer::reachability::circuits::{self, NotOpened};
-use crate::peer::session::path::{Path, PathKind};
+use crate::peer::reachability::circuits::{Circuit, RelayError};
+use crate::peer::session::path::{PathInfo, PathKind};
 use crate::peer::session::{Best, PeerSession};
-use crate::peer::sideband::{Heard, Packet, PunchKey, Punches};
-use crate::peer::waiting::{maybe, until};
-use crate::quic::error::QuicError;
+use crate::peer::sideband::{Packet, PunchEvent, PunchKey, PunchReceiver, Side};
+
+use crate::quic::error::{QuicError, code};
 use crate::wire::Scope;
 use crate::wire::reach::ReachRefusal;
 
@@ -34,7 +34,7 @@ use crate::wire::reach::ReachRefusal;
 const PUNCH_LABEL: &[u8] = b"nautilus-kad 2026-11 punch";
 
 /// Hole punching beside a relayed path.
-pub(crate) struct Attempt {
+pub(crate) struct HolePunchTask {
     pub(crate) network: Arc<PeerNetwork>,
     pub(crate) session: Arc<PeerSession>,
     pub(crate) circuit: Arc<Circuit>,
@@ -42,303 +42,287 @@ pub(crate) struct Attempt {
     pub(crate) relayed: Connection,
 }
 
-/// The state of an attempt.
-pub(crate) struct PunchState {
-    pub(crate) punch: Punch,
-    punches: Punches,
-    gos: mpsc::Receiver<Duration>,
+/// The state machine of an attempt, and the sources of its events.
+struct PunchState {
+    punch: Punch,
+    punches: PunchReceiver,
+    start_signals: mpsc::Receiver<Duration>,
     best: Best,
     changes: watch::Receiver<u64>,
     /// The MAC in the packets of this end.
-    pub(crate) mac: [u8; 8],
+    mac: [u8; 8],
     /// The pending request for a round.
-    meet: Option<BoxFuture<'static, Result<Duration, NotOpened>>>,
+    round_request: Option<BoxFuture<'static, Result<Duration, RelayError>>>,
     dial: Option<(SocketAddr, BoxFuture<'static, Result<Connection, QuicError>>)>,
     /// The direct connections that this node and the peer have dialled.
-    ours: Option<Connection>,
-    theirs: Option<Connection>,
-    /// When the latest round began.
-    began: Instant,
-    /// Whether a hole-punching packet was sent.
-    sent: bool,
+    outbound: Option<Connection>,
+    inbound: Option<Connection>,
+    round_started: Instant,
+    has_sent: bool,
 }
 
-impl Attempt {
-    pub(crate) const fn new(
-        network: Arc<PeerNetwork>,
-        session: Arc<PeerSession>,
-        circuit: Arc<Circuit>,
-        relayed: Connection,
-    ) -> Self {
-        Self {
-            network,
-            session,
-            circuit,
-            relayed,
+impl HolePunchTask {
+    /// Starts the candidate exchange at the end that opened the circuit, and continues as [`run`](Self::run).
+    pub(crate) async fn initiate(self) {
+        let exchange = candidates::request(&self.network, &self.circuit, &self.relayed);
+        match self.unless_closed(exchange).await.flatten() {
+            Some(remote) => self.run(remote).await,
+            None => self.closed().await,
         }
-    }
-
-    /// The peer and the address family of the attempt.
-    fn whom(&self) -> (NodeId, Family) {
-        (self.session.peer, Family::of(self.circuit.opened.peer_host))
-    }
-
-    /// The result of a future, unless the circuit or its connection ends before.
-    pub(crate) async fn unless_over<F: Future>(&self, future: F) -> Option<F::Output> {
-        tokio::select! {
-            output = future => Some(output),
-            _ = self.relayed.closed() => None,
-            () = self.circuit.opened.over() => {
-                // Packets are lost from now on; the session has to find another path.
-                discard(&self.relayed);
-                None
-            }
-        }
-    }
-
-    /// Waits for the end of the circuit.
-    pub(crate) async fn idle(self) {
-        let _: Option<()> = self.unless_over(std::future::pending()).await;
     }
 
     /// Tries to open a direct path, as long as the relayed one exists.
-    pub(crate) async fn run(self, peer_class: NatClass, candidates: Vec<Candidate>, asks: bool) {
-        let begun = self.unless_over(self.begin(peer_class, &candidates, asks)).await;
-        let Some(mut doing) = begun.flatten() else {
-            return self.idle().await;
+    pub(crate) async fn run(self, remote: Candidates) {
+        let Some(mut state) = self.unless_closed(self.prepare(remote)).await.flatten() else {
+            return self.closed().await;
         };
-        let _: Option<()> = self.unless_over(self.carry_on(&mut doing)).await;
-        if doing.sent && !doing.punch.is_direct() {
+        self.unless_closed(self.drive(&mut state)).await;
+        if state.has_sent && !state.punch.is_direct() {
             let now = self.network.now();
-            let mut punch_backoff = self.network.connector.punch_backoff.lock();
-            punch_backoff.note(now, self.whom(), now + ONCE_IN);
+            let mut backoff = self.network.connector.punch_backoff.lock();
+            backoff.insert(now, self.backoff_key(), now + ONCE_IN);
         }
     }
 
+    /// Waits until the circuit or the connection through it is closed.
+    async fn closed(&self) {
+        tokio::select! {
+            _ = self.relayed.closed() => {}
+            // Packets are lost from now on; the session has to find another path.
+            () = self.circuit.closed() => self.relayed.close(code::UNUSED, b""),
+        }
+    }
+
+    async fn unless_closed<F: Future>(&self, future: F) -> Option<F::Output> {
+        tokio::select! {
+            output = future => Some(output),
+            () = self.closed() => None,
+        }
+    }
+
+    fn backoff_key(&self) -> (NodeId, Family) {
+        (self.session.peer, Family::of(self.circuit.info.peer_host))
+    }
+
+    /// Both ends as the relay sees them.
+    fn observed_hosts(&self) -> Meeting {
+        Meeting {
+            scope: self.network.connector.scope(),
+            own_host: self.circuit.info.seen.ip(),
+            peer_host: self.circuit.info.peer_host,
+        }
+    }
+
+    /// Reports to the application why the path stays relayed.
+    fn stay_relayed(&self, reason: &str) {
+        self.session
+            .set_reason(&self.relayed, &format!("relayed: {reason}"));
+    }
+
     /// Prepares the attempt. `None` if it cannot succeed.
-    async fn begin(&self, peer_class: NatClass, candidates: &[Candidate], asks: bool) -> Option<PunchState> {
-        let (sideband, opened) = (&self.network.sideband, &self.circuit.opened);
+    async fn prepare(&self, (peer_class, remote): Candidates) -> Option<PunchState> {
+        let (network, info) = (&self.network, &self.circuit.info);
+        let is_initiator = info.side == Side::Initiator;
         // An attempt over another circuit may have failed just before.
-        let silence = self
-            .network
+        let backoff = network
             .connector
             .punch_backoff
             .lock()
-            .until(self.network.now(), &self.whom());
-        if let (Some(until), true) = (silence, asks) {
-            tokio::time::sleep_until(self.network.at(until)).await;
+            .until(network.now(), &self.backoff_key());
+        if let Some(until) = backoff.filter(|_| is_initiator) {
+            network.sleep_until(until).await;
         }
-        let meeting = self.circuit.meeting(&self.network);
-        let Some(targets) = granted(&self.network, meeting.targets(&meeting.rank(candidates))) else {
-            let why = "relayed: too many packets were sent to the peer's network in vain in the last minute";
-            self.session.explain(&self.relayed, why);
+        let hosts = self.observed_hosts();
+        let Some(targets) = within_rate_limits(network, hosts.targets(&hosts.rank(&remote))) else {
+            self.stay_relayed(
+                "too many unanswered packets were sent to the peer's network in the last minute",
+            );
             return None;
         };
-        if Family::of(opened.seen.ip()) != Family::of(opened.peer_host) {
-            let why = "relayed: of the two ends one uses IPv4 there and the other IPv6";
-            self.session.explain(&self.relayed, why);
+        if Family::of(hosts.own_host) != Family::of(hosts.peer_host) {
+            self.stay_relayed("one end reaches the relay over IPv4 and the other over IPv6");
             return None;
         }
-        let (own_class, _) = own(&self.network, opened);
+        let (own_class, _) = candidates::local(network, &self.circuit);
         let setup = Setup {
-            local: self.network.transport.local,
+            local: network.transport.local,
             peer: self.session.peer,
-            asks,
+            asks: is_initiator,
             own_class,
             peer_class,
             targets,
         };
-        tracing::debug!(?setup, "an attempt to punch");
-        let punch = match Punch::new(setup, self.network.now()) {
-            Ok(punch) => punch,
-            Err(why) => {
-                self.session.explain(&self.relayed, &format!("relayed: {why}"));
-                return None;
-            }
-        };
-        let mut key = [0; 32];
-        let context = opened.session.0.to_be_bytes();
-        self.relayed
-            .export_keying_material(&mut key, PUNCH_LABEL, &context)
+        tracing::debug!(?setup, "hole punching begins");
+        let punch = Punch::new(setup, network.now());
+        let punch = punch
+            .map_err(|error| self.stay_relayed(&error.to_string()))
             .ok()?;
-        let key = PunchKey(key);
+        let mut key = PunchKey([0; 32]);
+        let context = info.session.0.to_be_bytes();
+        self.relayed
+            .export_keying_material(&mut key.0, PUNCH_LABEL, &context)
+            .ok()?;
         Some(PunchState {
             punch,
-            mac: key.mac(opened.session, opened.side),
-            punches: sideband.await_punches(opened.session, key, opened.side)?,
-            gos: self.circuit.gos()?,
+            mac: key.mac(info.session, info.side),
+            punches: network.sideband.punches.expect(info.session, key, info.side)?,
+            start_signals: self.circuit.take_start_signals()?,
             best: self.session.best(),
-            changes: self.network.connector.changes.subscribe(),
-            meet: asks.then(|| self.meet()),
+            changes: network.connector.changes.subscribe(),
+            round_request: is_initiator.then(|| self.request_round()),
             dial: None,
-            ours: None,
-            theirs: None,
-            began: Instant::now(),
-            sent: false,
+            outbound: None,
+            inbound: None,
+            round_started: Instant::now(),
+            has_sent: false,
         })
     }
 
     /// Passes events to the state machine and carries out its actions. Never returns.
-    async fn carry_on(&self, doing: &mut PunchState) {
+    async fn drive(&self, state: &mut PunchState) {
         let mut out = Vec::new();
         loop {
-            let event = self.next(doing).await;
+            let event = self.next_event(state).await;
             if let Event::Go { .. } = event {
-                doing.began = Instant::now();
+                state.round_started = Instant::now();
             }
             tracing::trace!(?event, "punching");
-            doing.punch.handle(self.network.now(), event, &mut out);
+            state.punch.handle(self.network.now(), event, &mut out);
             for action in out.drain(..) {
                 tracing::trace!(?action, "punching");
-                self.act(doing, action);
+                self.perform(state, action);
             }
         }
     }
 
-    /// The next event.
-    async fn next(&self, doing: &mut PunchState) -> Event {
+    async fn next_event(&self, state: &mut PunchState) -> Event {
         loop {
-            let due = doing.punch.poll_timeout().map(|due| self.network.at(due));
+            let timer = state
+                .punch
+                .poll_timeout()
+                .map(|due| self.network.sleep_until(due));
             return tokio::select! {
-                Some(heard) = doing.punches.next() => match heard {
-                    Heard::Punch(from) => Event::Heard { from },
-                    Heard::Arriving => Event::Arriving,
+                Some(event) = state.punches.next() => match event {
+                    PunchEvent::Packet(from) => Event::Heard { from },
+                    PunchEvent::Handshake => Event::Arriving,
                 },
-                Some(wait) = doing.gos.recv() => Event::Go { wait },
-                met = maybe(doing.meet.as_mut()) => {
-                    doing.meet = None;
-                    match met {
+                Some(wait) = state.start_signals.recv() => Event::Go { wait },
+                Some(result) = OptionFuture::from(state.round_request.as_mut()) => {
+                    state.round_request = None;
+                    match result {
                         Ok(wait) => Event::Go { wait },
-                        Err(NotOpened::Refused(ReachRefusal::Busy)) => Event::Busy,
-                        Err(why) => {
-                            tracing::debug!(peer = ?self.session.peer, %why, "no round of punching");
+                        Err(RelayError::Refused(ReachRefusal::Busy)) => Event::Busy,
+                        Err(error) => {
+                            tracing::debug!(peer = ?self.session.peer, %error, "the relay starts no round of hole punching");
                             continue;
                         }
                     }
                 }
-                dialled = maybe(doing.dial.as_mut().map(|(_, dial)| dial)) => {
-                    let to = doing.dial.take().map(|(to, _)| to);
+                Some(dialled) = OptionFuture::from(state.dial.as_mut().map(|(_, dial)| dial)) => {
+                    let to = state.dial.take().map(|(to, _)| to);
                     match (dialled, to) {
-                        (Ok(connection), Some(to)) if self.add(doing, &connection, to) => {
-                            doing.ours = Some(connection);
+                        (Ok(connection), Some(to)) if self.add_path(state, &connection, to) => {
+                            state.outbound = Some(connection);
                             Event::Connected { by: Dialler::Us }
                         }
                         // The round continues until its timeout.
                         _ => continue,
                     }
                 }
-                Ok(()) = doing.best.changed() => match self.news_of(doing) {
+                Ok(()) = state.best.changed() => match state.new_inbound_path() {
                     Some(connection) => {
-                        doing.theirs = Some(connection);
+                        state.inbound = Some(connection);
                         Event::Connected { by: Dialler::Peer }
                     }
                     None => continue,
                 },
-                () = closed(doing.ours.as_ref()) => {
-                    doing.ours = None;
+                Some(_) = OptionFuture::from(state.outbound.as_ref().map(Connection::closed)) => {
+                    state.outbound = None;
                     Event::Closed { by: Dialler::Us }
                 }
-                () = closed(doing.theirs.as_ref()) => {
-                    doing.theirs = None;
+                Some(_) = OptionFuture::from(state.inbound.as_ref().map(Connection::closed)) => {
+                    state.inbound = None;
                     Event::Closed { by: Dialler::Peer }
                 }
-                Ok(()) = doing.changes.changed() => Event::NetworkChanged,
-                () = until(due) => Event::Timeout,
+                Ok(()) = state.changes.changed() => Event::NetworkChanged,
+                Some(()) = OptionFuture::from(timer) => Event::Timeout,
             };
         }
     }
 
-    fn act(&self, doing: &mut PunchState, action: Action) {
-        let session = self.circuit.opened.session;
+    fn perform(&self, state: &mut PunchState, action: Action) {
+        let session = self.circuit.info.session;
         match action {
-            Action::Ask => doing.meet = Some(self.meet()),
+            Action::Ask => state.round_request = Some(self.request_round()),
             Action::Punch { to } => {
-                let mac = doing.mac;
+                let mac = state.mac;
                 self.network.sideband.send(to, Packet::Punch { session, mac });
-                doing.sent = true;
+                state.has_sent = true;
             }
             Action::Dial { to } => {
                 let (network, peer) = (self.network.clone(), self.session.peer);
                 let dial = async move {
-                    shake_hands(&network, network.transport.endpoint_for(to.ip()), to, peer).await
+                    open_path(&network, network.transport.endpoint_for(to.ip()), to, peer).await
                 };
-                doing.dial = Some((to, dial.boxed()));
+                state.dial = Some((to, dial.boxed()));
             }
-            Action::StopDial => doing.dial = None,
+            Action::StopDial => state.dial = None,
             Action::Missed => {
-                let why = "relayed: no packet came through directly; that is tried again from time to time";
-                self.session.explain(&self.relayed, why);
+                self.stay_relayed("no packet came through directly; that is tried again from time to time");
             }
             // The session chooses the best path by the same rule and closes the other one.
             Action::Use { .. } | Action::Retire { .. } | Action::FallBack => {}
         }
     }
 
-    fn meet(&self) -> BoxFuture<'static, Result<Duration, NotOpened>> {
-        let (network, circuit) = (self.network.clone(), self.circuit.clone());
-        async move { circuits::meet(&network, &circuit.opened).await }.boxed()
+    fn request_round(&self) -> BoxFuture<'static, Result<Duration, RelayError>> {
+        let circuit = self.circuit.clone();
+        async move { circuit.request_round().await }.boxed()
     }
 
-    /// Adds a dialled connection as path.
-    fn add(&self, doing: &PunchState, connection: &Connection, to: SocketAddr) -> bool {
-        self.session.add_path(connection.clone(), self.path(doing, to))
-    }
-
-    /// The best path, if it is a new direct one that the peer dialled.
-    fn news_of(&self, doing: &mut PunchState) -> Option<Connection> {
-        let best = doing.best.borrow_and_update();
-        let path = best.as_ref().filter(|path| path.kind() != PathKind::Relayed)?;
-        let known = |one: &Option<Connection>| {
-            one.as_ref()
-                .is_some_and(|one| one.stable_id() == path.connection.stable_id())
-        };
-        let news = !known(&doing.ours) && !known(&doing.theirs);
-        news.then(|| path.connection.clone())
-    }
-
-    fn path(&self, doing: &PunchState, remote: SocketAddr) -> Path {
-        let meeting = self.circuit.meeting(&self.network);
+    /// Adds a dialled connection to the session. Returns whether it was accepted.
+    fn add_path(&self, state: &PunchState, connection: &Connection, remote: SocketAddr) -> bool {
         let kind = match PathKind::of_address(remote) {
-            PathKind::Lan if meeting.is_together() => PathKind::Lan,
+            PathKind::Lan if self.observed_hosts().is_together() => PathKind::Lan,
             _ => PathKind::Punched,
         };
-        let why = format!("punched through after {} ms", doing.began.elapsed().as_millis());
-        Path {
-            kind,
-            relay: None,
-            remote,
-            dialled: true,
-            why: why.into(),
-            keep: None,
-        }
+        let why = format!(
+            "punched through after {} ms",
+            state.round_started.elapsed().as_millis()
+        );
+        self.session
+            .add_path(connection.clone(), PathInfo::direct(kind, remote, true, &why))
     }
 }
 
-/// The targets within the rate limits; `None` if none is. Otherwise malicious peers and relays could direct packets at
-/// a third party.
-pub(crate) fn granted(network: &PeerNetwork, mut targets: Vec<SocketAddr>) -> Option<Vec<SocketAddr>> {
-    let none_asked = targets.is_empty();
+impl PunchState {
+    /// The best path, if it is a new direct one that the peer dialled.
+    fn new_inbound_path(&mut self) -> Option<Connection> {
+        let best = self.best.borrow_and_update();
+        let path = best.as_ref().filter(|path| path.kind() != PathKind::Relayed)?;
+        let mut known = self.outbound.iter().chain(&self.inbound);
+        let is_new = known.all(|known| known.stable_id() != path.connection.stable_id());
+        is_new.then(|| path.connection.clone())
+    }
+}
+
+/// The targets within the rate limits; `None` if the limits exclude all of them. Without limits, malicious peers and
+/// relays could direct packets at a third party.
+pub(crate) fn within_rate_limits(
+    network: &PeerNetwork,
+    mut targets: Vec<SocketAddr>,
+) -> Option<Vec<SocketAddr>> {
     let (now, scope) = (network.now(), network.connector.scope());
+    if scope == Scope::Any || targets.is_empty() {
+        return Some(targets);
+    }
     let mut attempts = network.connector.attempts.lock();
     // An attempt counts once for each host, whatever its ports.
-    let mut hosts: Vec<(IpAddr, bool)> = Vec::new();
+    let mut is_allowed = HashMap::new();
     targets.retain(|target| {
-        let ip = target.ip();
-        let known = hosts.iter().find(|(host, _)| *host == ip).map(|known| known.1);
-        known.unwrap_or_else(|| {
-            let granted = scope == Scope::Any || attempts.take(now, ip, scope);
-            hosts.push((ip, granted));
-            granted
-        })
+        *is_allowed
+            .entry(target.ip())
+            .or_insert_with(|| attempts.take(now, target.ip(), scope))
     });
-    (none_asked || !targets.is_empty()).then_some(targets)
-}
-
-async fn closed(connection: Option<&Connection>) {
-    match connection {
-        Some(connection) => {
-            connection.closed().await;
-        }
-        None => std::future::pending().await,
-    }
+    (!targets.is_empty()).then_some(targets)
 }

@@ -4,20 +4,21 @@
 mod requests;
 
 use std::collections::BTreeMap;
-use std::future::Future;
+
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
-use std::pin::Pin;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
+use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::FuturesUnordered;
 use kad_core::{Contact, Duration, Instant, Keypair, NodeId};
 use tokio::sync::mpsc;
 
 use super::circuits::Closing;
-use super::client::{ask, ask_or_reconnect};
+use super::client::{REQUEST_TIMEOUT, ask, ask_or_reconnect};
 use super::{NetworkReport, ReachConfig};
 use crate::mutex::Mutex;
 use crate::nat::agent::{Action, Agent, AgentConfig, Connection, Event, NoAnswer};
@@ -26,8 +27,8 @@ use crate::nat::observation::Family;
 use crate::nat::reachability::Role;
 use crate::nat::relay::Relay;
 use crate::peer::PeerNetwork;
-use crate::peer::sideband::{Called, Packet, Probed};
-use crate::peer::waiting::until;
+use crate::peer::sideband::{AcceptedConnection, Packet, ReceivedProbe};
+
 use crate::quic::address::{QuicAddress, is_virtual};
 use crate::quic::dial;
 use crate::quic::dual_stack::{has_default_route, has_route};
@@ -38,50 +39,36 @@ use crate::wire::Scope;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
 /// Pending requests of this node, mostly about closed circuits. Full: further ones count as not answered.
-const MAX_ASKING: usize = 512;
+const MAX_PENDING_REQUESTS: usize = 512;
 
 /// Interval of checks of the pooled connections.
 const TICK: Duration = Duration::from_secs(1);
 
 /// Shortest interval of refreshes because of silent paths, so that malicious peers cannot cause more.
-const SUSPICIONS_APART: Duration = Duration::from_secs(2);
-
-/// Timeout of requests: a round trip, and lost packets.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Timeout of CHECK, for which the peer asks another node first, and of RESERVE with its dial; a little less than the
 /// state machines wait.
-const LONG_ANSWER_WITHIN: Duration = Duration::from_secs(9);
+const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// Claimed addresses of servers that are dialled per second.
-const DIALLED_AT_ONCE: usize = 3;
+const CLAIMS_PER_TICK: usize = 3;
 
 /// Time without a result after which the log has a hint for the operator.
-const PATIENCE: Duration = Duration::from_secs(180);
+const UNDECIDED_HINT_DELAY: Duration = Duration::from_secs(180);
 
-/// A pending request of this node, or a dial.
-type Asking = Pin<Box<dyn Future<Output = Ended> + Send>>;
-
-/// A finished request or dial.
-enum Ended {
-    /// A request of the agent, with a new connection to the peer if the address of this node had changed.
-    Answered {
-        peer: NodeId,
-        request: ReachRequest,
-        answer: Result<ReachAnswer, NoAnswer>,
-        new: Option<InUse>,
-    },
-    /// RESERVE, with the connection to the relay.
-    Reserved {
-        relay: NodeId,
-        answer: Result<(InUse, ReachAnswer), NoAnswer>,
-    },
-    /// A request whose answer does not matter.
-    Nothing,
+/// The answer to a request of the agent.
+struct Completion {
+    peer: NodeId,
+    request: ReachRequest,
+    answer: Result<ReachAnswer, NoAnswer>,
+    /// The connection to keep if the peer is a relay of this node: that of a granted reservation, or a new one after the
+    /// address of this node has changed.
+    link: Option<InUse>,
 }
 
 /// The state of the task that drives the NAT agent.
-pub(crate) struct Driver {
+pub(crate) struct Service {
     network: Arc<PeerNetwork>,
     alive: TaskToken,
     agent: Agent,
@@ -89,33 +76,25 @@ pub(crate) struct Driver {
     relays: BTreeMap<NodeId, InUse>,
     /// Connections of peers with a reservation or a circuit here. They stay in use.
     clients: BTreeMap<NodeId, InUse>,
-    asking: FuturesUnordered<Asking>,
+    /// Requests and dials in flight; those with `None` as result are of no interest to the agent.
+    pending: FuturesUnordered<BoxFuture<'static, Option<Completion>>>,
     requests: mpsc::Receiver<Request>,
-    closed: mpsc::Receiver<Closing>,
-    probes: mpsc::Receiver<Probed>,
-    calls: mpsc::Receiver<Called>,
+    closed_circuits: mpsc::Receiver<Closing>,
+    probes: mpsc::Receiver<ReceivedProbe>,
+    connections: mpsc::Receiver<AcceptedConnection>,
     next_tick: Instant,
     /// Interval of refreshes at relays.
     refresh: Duration,
     /// Next refresh at the relays of open circuits.
     refresh_circuits_at: Instant,
-    /// Latest or next refresh because of a silent path, and whether it is still due.
-    suspected: (Instant, bool),
+    /// The latest or next refresh because of a silent path.
+    early_refresh_at: Instant,
+    is_early_refresh_due: bool,
     has_warned: bool,
 }
 
-/// The parameters of a new service.
-pub(crate) struct Start {
-    pub(crate) network: Arc<PeerNetwork>,
-    pub(crate) alive: TaskToken,
-    pub(crate) config: ReachConfig,
-    pub(crate) bound: Vec<SocketAddr>,
-    pub(crate) requests: mpsc::Receiver<Request>,
-    pub(crate) seed: [u8; 32],
-}
-
 /// A secret seed, different after each start.
-pub(crate) fn seed(keypair: &Keypair) -> [u8; 32] {
+fn secret_seed(keypair: &Keypair) -> [u8; 32] {
     // The standard library takes hasher keys from the operating system.
     let mut hasher = blake3::Hasher::new_derive_key("nautilus-kad 2026-11 reach seed");
     hasher.update(&keypair.secret());
@@ -125,17 +104,18 @@ pub(crate) fn seed(keypair: &Keypair) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-impl Driver {
-    /// `None` if there is one already.
-    pub(crate) fn new(start: Start) -> Option<Self> {
-        let Start {
-            network,
-            alive,
-            config,
-            bound,
-            requests,
-            seed,
-        } = start;
+impl Service {
+    /// The only service of a transport. `bound` are the local addresses of its sockets.
+    pub(crate) fn new(
+        network: Arc<PeerNetwork>,
+        config: ReachConfig,
+        keypair: &Keypair,
+        bound: Vec<SocketAddr>,
+        requests: mpsc::Receiver<Request>,
+        closed_circuits: mpsc::Receiver<Closing>,
+        alive: TaskToken,
+    ) -> Self {
+        let seed = secret_seed(keypair);
         if let Some(mut relay) = config.relay {
             // Each reservation keeps a connection open, and half of the pool is for other uses.
             relay.reservations = relay.reservations.min(network.transport.limits.connections / 2);
@@ -149,48 +129,53 @@ impl Driver {
             refresh: config.keep,
             idle_timeout: network.transport.limits.idle_timeout,
         };
-        Some(Self {
-            closed: network.reach.sessions.closed()?,
-            probes: network.sideband.probes()?,
-            calls: network.sideband.calls()?,
+        Self {
+            closed_circuits,
+            probes: network.sideband.probes().expect("there is one service"),
+            connections: network.sideband.connections().expect("there is one service"),
             agent: Agent::new(agent, bound, &seed),
             relays: BTreeMap::new(),
             clients: BTreeMap::new(),
-            asking: FuturesUnordered::new(),
+            pending: FuturesUnordered::new(),
             next_tick: Instant::ZERO,
             refresh: config.keep,
             refresh_circuits_at: Instant::ZERO,
-            suspected: (Instant::ZERO, false),
+            early_refresh_at: Instant::ZERO,
+            is_early_refresh_due: false,
             has_warned: false,
             network,
             alive,
             requests,
-        })
+        }
     }
 
     /// Runs until the transport is closed.
     pub(crate) async fn run(mut self) {
         let network = self.network.clone();
-        let mut suspicions = network.sessions.silences();
-        self.on_news();
+        let mut silent_paths = network.sessions.silences();
+        self.on_local_change();
         loop {
             self.publish();
-            let due = self.due().map(|due| network.at(due));
+            let timer = self.next_deadline().map(|due| network.sleep_until(due));
             tokio::select! {
-                Some(ended) = self.asking.next(), if !self.asking.is_empty() => self.on_ended(ended),
-                () = until(due) => self.on_time(),
-                () = network.reach.news.notified() => self.on_news(),
-                Ok(()) = suspicions.changed() => self.on_suspicion(),
-                Some(Closing { link, session }) = self.closed.recv() => {
+                Some(completion) = self.pending.next(), if !self.pending.is_empty() => {
+                    if let Some(completion) = completion {
+                        self.on_completion(completion);
+                    }
+                }
+                Some(()) = OptionFuture::from(timer) => self.on_timeout(),
+                () = network.reach.wakeup.notified() => self.on_local_change(),
+                Ok(()) = silent_paths.changed() => self.on_silent_path(),
+                Some((link, session)) = self.closed_circuits.recv() => {
                     self.notify(link, ReachRequest::Close { session });
                 }
-                Some(Probed { from, nonce, is_unsolicited }) = self.probes.recv() => {
+                Some(ReceivedProbe { from, nonce, is_unsolicited }) = self.probes.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a probe has arrived");
-                    self.feed(Event::Probed { from, nonce, is_unsolicited });
+                    self.handle(Event::Probed { from, nonce, is_unsolicited });
                 }
-                Some(Called { from, is_unsolicited }) = self.calls.recv() => {
+                Some(AcceptedConnection { from, is_unsolicited }) = self.connections.recv() => {
                     tracing::debug!(%from, unsolicited = is_unsolicited, "a peer has connected");
-                    self.feed(Event::Called { from, is_unsolicited });
+                    self.handle(Event::Called { from, is_unsolicited });
                 }
                 request = self.requests.recv() => match request {
                     Some(request) => self.on_inbound(request),
@@ -204,30 +189,29 @@ impl Driver {
         self.network.now()
     }
 
-    fn due(&self) -> Option<Instant> {
+    fn next_deadline(&self) -> Option<Instant> {
         let relay = self.network.sideband.relay().map(Mutex::lock);
         let ticks = self.agent.asks()
             || !self.clients.is_empty()
             || !self.relays.is_empty()
-            || self.network.reach.sessions.any();
-        let (suspected, is_due) = self.suspected;
+            || !self.network.circuits.is_empty();
         [
             self.agent.poll_timeout(),
             relay.and_then(|relay| relay.poll_timeout()),
             ticks.then_some(self.next_tick),
-            is_due.then_some(suspected),
+            self.is_early_refresh_due.then_some(self.early_refresh_at),
         ]
         .into_iter()
         .flatten()
         .min()
     }
 
-    fn on_time(&mut self) {
+    fn on_timeout(&mut self) {
         let now = self.now();
-        self.feed(Event::Timeout);
-        if self.suspected.1 && self.suspected.0 <= now {
-            self.suspected.1 = false;
-            self.feed(Event::PathSuspected);
+        self.handle(Event::Timeout);
+        if self.is_early_refresh_due && self.early_refresh_at <= now {
+            self.is_early_refresh_due = false;
+            self.handle(Event::PathSuspected);
             self.refresh_circuits_at = now;
             self.next_tick = now;
         }
@@ -242,10 +226,16 @@ impl Driver {
     }
 
     /// The addresses or connections of this node have changed.
-    fn on_news(&mut self) {
-        self.feed(Event::LocalNetwork(self.network.reach.local_network()));
-        if self.network.reach.alone.swap(false, Ordering::Relaxed) {
-            self.feed(Event::Alone);
+    fn on_local_change(&mut self) {
+        let local_network = self.network.reach.local_network.lock().clone();
+        self.handle(Event::LocalNetwork(local_network));
+        if self
+            .network
+            .reach
+            .presumes_reachable
+            .swap(false, Ordering::Relaxed)
+        {
+            self.handle(Event::Alone);
         }
         self.check_held_connections();
         if self.agent.is_eager() || self.agent.scope() == Scope::Any {
@@ -254,25 +244,25 @@ impl Driver {
     }
 
     /// A path has fallen silent, perhaps because the address of this node has changed.
-    fn on_suspicion(&mut self) {
-        let (latest, is_due) = self.suspected;
-        if !is_due {
-            self.suspected = (self.now().max(latest + SUSPICIONS_APART), true);
+    fn on_silent_path(&mut self) {
+        if !self.is_early_refresh_due {
+            self.early_refresh_at = self.now().max(self.early_refresh_at + MIN_REFRESH_INTERVAL);
+            self.is_early_refresh_due = true;
         }
     }
 
     /// Passes an event to the agent, and carries out its actions.
-    fn feed(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         let mut out = Vec::new();
         let network = self.network.clone();
         let mut relay = network.sideband.relay().map(Mutex::lock);
         self.agent
             .handle(network.now(), relay.as_deref_mut(), event, &mut out);
         drop(relay);
-        self.act(out);
+        self.perform(out);
     }
 
-    fn act(&mut self, actions: Vec<Action>) {
+    fn perform(&mut self, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Ask { peer, request } => self.ask_peer(peer, request),
@@ -289,7 +279,7 @@ impl Driver {
                     tracing::info!(
                         "this node has connected to nodes of the internet, and now checks whether others can reach it there"
                     );
-                    self.network.connector.went_public();
+                    self.network.connector.enter_public_scope();
                 }
                 Action::Role(role) => tracing::info!(?role, "the reachability checks have chosen the mode"),
             }
@@ -298,36 +288,27 @@ impl Driver {
         self.relays.retain(|relay, _| agent.has_reservation_at(relay));
     }
 
-    fn on_ended(&mut self, ended: Ended) {
-        match ended {
-            Ended::Answered {
-                peer,
-                request,
-                answer,
-                new,
-            } => {
-                if let (Some(held), Some(new)) = (self.relays.get_mut(&peer), new) {
-                    *held = new;
-                }
-                self.feed(Event::Answered {
-                    peer,
-                    request,
-                    answer,
-                });
-            }
-            Ended::Reserved { relay, answer } => {
-                let answer = answer.map(|(link, answer)| {
-                    self.relays.insert(relay, link);
-                    answer
-                });
-                self.feed(Event::Answered {
-                    peer: relay,
-                    request: ReachRequest::Reserve,
-                    answer,
-                });
-            }
-            Ended::Nothing => {}
+    fn on_completion(&mut self, completion: Completion) {
+        let Completion {
+            peer,
+            request,
+            answer,
+            link,
+        } = completion;
+        if let Some(link) = link
+            && (request == ReachRequest::Reserve || self.relays.contains_key(&peer))
+        {
+            self.relays.insert(peer, link);
         }
+        self.handle(Event::Answered {
+            peer,
+            request,
+            answer,
+        });
+    }
+
+    fn is_full(&self) -> bool {
+        self.pending.len() >= MAX_PENDING_REQUESTS
     }
 
     /// The open connection to a peer.
@@ -335,29 +316,28 @@ impl Driver {
         let held = self.relays.get(peer).or_else(|| self.clients.get(peer));
         let held = held.filter(|link| is_open(link.link())).cloned();
         let pooled = held.or_else(|| self.network.transport.pool.open(peer));
-        pooled.or_else(|| Some(self.network.reach.sessions.links().get(peer)?.in_use()))
+        pooled.or_else(|| self.network.circuits.relay_links().remove(peer))
     }
 
     /// Sends a request of the agent.
     fn ask_peer(&self, peer: NodeId, request: ReachRequest) {
-        let has_room = self.asking.len() < MAX_ASKING;
-        let link = self.connection(&peer).filter(|_| has_room);
+        let link = self.connection(&peer).filter(|_| !self.is_full());
         let network = self.network.clone();
-        let within = match request {
-            ReachRequest::Check { .. } => LONG_ANSWER_WITHIN,
-            _ => ANSWER_WITHIN,
+        let timeout = match request {
+            ReachRequest::Check { .. } => LONG_REQUEST_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         };
-        self.asking.push(Box::pin(async move {
+        self.pending.push(Box::pin(async move {
             let (answer, new) = match link {
-                Some(link) => ask_or_reconnect(&network, &link, &request, within).await,
+                Some(link) => ask_or_reconnect(&network, &link, &request, timeout).await,
                 None => (Err(NoAnswer::Silent), None),
             };
-            Ended::Answered {
+            Some(Completion {
                 peer,
                 request,
                 answer,
-                new,
-            }
+                link: new,
+            })
         }));
     }
 
@@ -367,31 +347,38 @@ impl Driver {
         let reached = network.transport.reached.place(now, &relay, Family::of(at.ip()));
         // A claimed address may be that of a third party.
         let may_dial = reached == Some(at) || network.connector.may_dial(now, at.ip());
-        let asking = async move {
+        let reserving = async move {
             if !may_dial {
                 return Err(NoAnswer::Refused(ReachRefusal::Busy));
             }
             let link = dial::link_at(&network.transport, &Contact::new(relay, at.into())).await;
             let link = link.map_err(|_| NoAnswer::Silent)?;
             let reserve = ReachRequest::Reserve;
-            let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_ANSWER_WITHIN).await;
+            let (answer, new) = ask_or_reconnect(&network, &link, &reserve, LONG_REQUEST_TIMEOUT).await;
             Ok((new.unwrap_or(link), answer?))
         };
-        self.asking.push(Box::pin(async move {
-            let answer = tokio::time::timeout(LONG_ANSWER_WITHIN, asking).await;
-            let answer = answer.unwrap_or(Err(NoAnswer::Silent));
-            Ended::Reserved { relay, answer }
+        self.pending.push(Box::pin(async move {
+            let result = tokio::time::timeout(LONG_REQUEST_TIMEOUT, reserving).await;
+            let (link, answer) = match result.unwrap_or(Err(NoAnswer::Silent)) {
+                Ok((link, answer)) => (Some(link), Ok(answer)),
+                Err(error) => (None, Err(error)),
+            };
+            Some(Completion {
+                peer: relay,
+                request: ReachRequest::Reserve,
+                answer,
+                link,
+            })
         }));
     }
 
-    /// Sends a request whose answer does not matter, if there is room.
+    /// Sends a request whose answer does not matter, unless too many are pending.
     fn notify(&self, link: InUse, request: ReachRequest) {
-        if self.asking.len() < MAX_ASKING {
+        if !self.is_full() {
             let network = self.network.clone();
-            self.asking.push(Box::pin(async move {
-                // The answer does not matter.
-                let _ = ask(&network, &link, &request, ANSWER_WITHIN).await;
-                Ended::Nothing
+            self.pending.push(Box::pin(async move {
+                let _ = ask(&network, &link, &request, REQUEST_TIMEOUT).await;
+                None
             }));
         }
     }
@@ -413,14 +400,14 @@ impl Driver {
         let routes = routes
             .filter(|family| !transport.is_udp || has_default_route(*family))
             .collect();
-        self.feed(Event::Connections { open, routes });
+        self.handle(Event::Connections { open, routes });
     }
 
     /// Detects closed connections to relays and of clients.
     fn check_held_connections(&mut self) {
         let relays = self.relays.extract_if(.., |_, link| !is_open(link.link()));
         for (relay, _) in relays.collect::<Vec<_>>() {
-            self.feed(Event::RelayGone { relay });
+            self.handle(Event::RelayGone { relay });
         }
         if let Some(relay) = self.network.sideband.relay().map(Mutex::lock) {
             self.clients.retain(|peer, _| relay.knows(*peer));
@@ -430,7 +417,7 @@ impl Driver {
             // The peer may have opened another connection meanwhile.
             match self.network.transport.pool.open(&peer) {
                 Some(other) if is_open(other.link()) => drop(self.clients.insert(peer, other)),
-                _ => self.feed(Event::ClientGone { peer }),
+                _ => self.handle(Event::ClientGone { peer }),
             }
         }
     }
@@ -442,31 +429,31 @@ impl Driver {
             return;
         }
         self.refresh_circuits_at = now + self.refresh;
-        for relay in self.network.reach.sessions.links().into_keys() {
+        for relay in self.network.circuits.relay_links().into_keys() {
             if !self.relays.contains_key(&relay) {
                 self.ask_peer(relay, ReachRequest::Hello);
             }
         }
     }
 
-    /// Dials claimed addresses of servers. Only after that they are passed on to others.
+    /// Dials claimed addresses of servers. An address is passed on to others only after a successful dial.
     fn dial_claimed_addresses(&self, now: Instant) {
         if !self.agent.asks() {
             return;
         }
         let transport = &self.network.transport;
-        let claims = transport.reached.take_claims(DIALLED_AT_ONCE);
+        let claims = transport.reached.take_claims(CLAIMS_PER_TICK);
         let is_server = self.agent.role() == Role::Server;
         for (peer, at) in claims.into_iter().filter(|_| is_server) {
             let is_usable = self.agent.scope().admits(at)
                 && transport.endpoint_for(at.ip()).is_some()
                 && has_route(at.ip());
-            if is_usable && self.network.connector.may_dial(now, at.ip()) && self.asking.len() < MAX_ASKING {
+            if is_usable && self.network.connector.may_dial(now, at.ip()) && !self.is_full() {
                 let transport = transport.clone();
-                self.asking.push(Box::pin(async move {
+                self.pending.push(Box::pin(async move {
                     // `dial` records the result.
                     let _ = dial::dial(&transport, &at.into(), Some(peer)).await;
-                    Ended::Nothing
+                    None
                 }));
             }
         }
@@ -474,10 +461,7 @@ impl Driver {
 
     fn publish(&self) {
         let (reach, agent) = (&self.network.reach, &self.agent);
-        reach.eager.store(agent.is_eager(), Ordering::Relaxed);
-        reach
-            .private
-            .store(agent.scope() == Scope::Any, Ordering::Relaxed);
+        reach.is_eager.store(agent.is_eager(), Ordering::Relaxed);
         let relay = |(relay, at, also): (NodeId, SocketAddr, Option<SocketAddr>)| {
             let both = also.and_then(|also| QuicAddress::new(&[at, also]));
             Contact::new(relay, both.unwrap_or_else(|| at.into()))
@@ -493,18 +477,14 @@ impl Driver {
             lan: agent.own_addresses(),
             relays: agent.relays().map(relay).collect(),
         };
-        reach.network_report.send_if_modified(|before| {
-            let differs = *before != network_report;
-            if differs {
-                *before = network_report;
-            }
-            differs
-        });
+        if *reach.network_report.borrow() != network_report {
+            reach.network_report.send_replace(network_report);
+        }
     }
 
     /// Logs once that the checks have no result.
     fn warn_if_undecided(&mut self, now: Instant) {
-        if self.has_warned || !self.agent.is_undecided() || now.since(Instant::ZERO) < PATIENCE {
+        if self.has_warned || !self.agent.is_undecided() || now.since(Instant::ZERO) < UNDECIDED_HINT_DELAY {
             return;
         }
         self.has_warned = true;
@@ -512,7 +492,7 @@ impl Driver {
             servers = self.agent.servers(),
             "after {} minutes too few servers are known to find out whether others can reach this node, so it stays in \
              client mode; if others can reach this machine, start it with --role server",
-            PATIENCE.as_secs() / 60
+            UNDECIDED_HINT_DELAY.as_secs() / 60
         );
     }
 }

@@ -1,11 +1,11 @@
-//! Whole transports on hosts of the loopback network, each a site of its own, and peers that follow a script.
+//! Whole transports on hosts of the loopback network, each in an address group of its own, and peers that follow a script.
 
 mod abuse;
+mod circuits;
 mod families;
 mod moves;
 mod reservations;
 mod roles;
-mod sessions;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, NetworkId, NodeId, Parameters};
 
-use super::circuits::Opened;
+use super::circuits::{Circuit, CircuitInfo};
 use super::client::ask;
 use super::{NetworkReport, ReachConfig};
 use crate::nat::agent::NoAnswer;
@@ -37,7 +37,7 @@ use crate::wire::reach::{ReachAnswer, ReachRequest};
 use crate::{Transport, WireAddress};
 
 /// Long enough for a busy machine, and for checks that are seconds apart.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn network() -> NetworkId {
     NetworkId::new("test", &Parameters::default())
@@ -51,7 +51,7 @@ pub(crate) fn key(n: u8) -> Keypair {
     Keypair::from_secret(&[n; 32])
 }
 
-/// A node has to prove itself, and does so quickly.
+/// Reachability has to be proven, with short timers.
 pub(crate) fn config(role: RoleChoice) -> ReachConfig {
     ReachConfig {
         reachability: ReachabilityConfig {
@@ -60,7 +60,6 @@ pub(crate) fn config(role: RoleChoice) -> ReachConfig {
             presume: false,
         },
         keep: Duration::from_millis(300),
-        unattended: true,
         ..ReachConfig::default()
     }
 }
@@ -83,16 +82,16 @@ pub(crate) fn server(n: u8) -> Arc<QuicTransport> {
     node(n, config(RoleChoice::Server))
 }
 
-/// Servers on these hosts, each of which has dialled the three behind it: helpers whose targets are known to them.
+/// Servers on these hosts, each of which has dialled the next three, so that it knows targets for dial-backs.
 async fn servers(hosts: std::ops::Range<u8>) -> Vec<Arc<QuicTransport>> {
     let all: Vec<_> = hosts.map(server).collect();
-    for (place, one) in all.iter().enumerate() {
-        for other in all.iter().cycle().skip(place + 1).take(3) {
+    for (index, one) in all.iter().enumerate() {
+        for other in all.iter().cycle().skip(index + 1).take(3) {
             dial(one, other).await;
         }
     }
     // A node has no peers to ask until it has exchanged HELLO with them.
-    eventually("they say hello to each other", || {
+    eventually("they have exchanged HELLO", || {
         all.iter().all(|one| one.quic_stats().reach_requests >= 3)
     })
     .await;
@@ -104,35 +103,35 @@ pub(crate) async fn dial(from: &QuicTransport, to: &QuicTransport) {
 }
 
 pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it hangs")
 }
 
-/// Waits until a node stands like that.
-pub(crate) async fn stands(
+/// Waits until the network report of a node meets a condition.
+pub(crate) async fn wait_for_report(
     node: &QuicTransport,
     what: &str,
-    is_so: impl FnMut(&NetworkReport) -> bool,
+    predicate: impl FnMut(&NetworkReport) -> bool,
 ) -> NetworkReport {
     let mut network_report = node.reach().network_report();
-    let waited = tokio::time::timeout(PATIENCE, network_report.wait_for(is_so)).await;
+    let waited = tokio::time::timeout(TIMEOUT, network_report.wait_for(predicate)).await;
     match waited {
         Ok(Ok(network_report)) => network_report.clone(),
         _ => panic!("it never {what}: {:?}", node.reach()),
     }
 }
 
-/// Waits until something that other tasks bring about is true.
+/// Polls a condition until it holds.
 pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     while !is_true() {
         assert!(tokio::time::Instant::now() < end, "never came true: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// Only hosts that the node has sent something to get through to it, as behind most NATs.
-pub(crate) fn wall(node: &QuicTransport) {
-    node.peers.sideband.between.walled.store(true, Relaxed);
+/// From now on the node accepts packets only from hosts that it has contacted, as behind most NATs.
+pub(crate) fn enable_filtering(node: &QuicTransport) {
+    node.peers.sideband.test_nat.is_filtering.store(true, Relaxed);
 }
 
 async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
@@ -140,13 +139,13 @@ async fn link(from: &QuicTransport, to: &Contact<QuicAddress>) -> InUse {
     linked.map(|(link, _)| link).unwrap()
 }
 
-async fn question(
+async fn request_once(
     from: &QuicTransport,
     to: &Contact<QuicAddress>,
     request: &ReachRequest,
 ) -> Result<ReachAnswer, NoAnswer> {
     let link = link(from, to).await;
-    ask(&from.peers, &link, request, PATIENCE).await
+    ask(&from.peers, &link, request, TIMEOUT).await
 }
 
 pub(crate) fn socket_of(node: &QuicTransport) -> SocketAddr {
@@ -161,7 +160,7 @@ struct Scripted {
     _tasks: Tasks,
 }
 
-/// What a peer answers to a request that came from somewhere; `None`: nothing, ever.
+/// The answer to a request from an address; `None`: the peer never answers.
 type Script = Arc<dyn Fn(&ReachRequest, SocketAddr, &Arc<Sideband>) -> Option<ReachAnswer> + Send + Sync>;
 
 impl Scripted {
@@ -244,9 +243,6 @@ pub(crate) fn relays(network_report: &NetworkReport) -> Vec<NodeId> {
     network_report.relays.iter().map(|relay| relay.id).collect()
 }
 
-async fn arrival(arrivals: &mut tokio::sync::mpsc::Receiver<super::RelayNotification>) -> Opened {
-    match soon(arrivals.recv()).await {
-        Some(super::RelayNotification::Session(opened)) => opened,
-        other => panic!("no session: {other:?}"),
-    }
+async fn arrival(arrivals: &mut tokio::sync::mpsc::Receiver<Arc<Circuit>>) -> Arc<Circuit> {
+    soon(arrivals.recv()).await.expect("an inbound circuit")
 }

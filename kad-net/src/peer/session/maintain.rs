@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::{ConnectionError, State};
+use super::connection::{ConnectionError, ConnectionState};
+use super::path_selection::Traffic;
 use super::{Inner, PeerSession};
 use crate::quic::error::code;
 use crate::quic::tasks::TaskToken;
@@ -18,15 +19,15 @@ const LINGER: Duration = Duration::from_secs(2);
 const LONG_LINGER: Duration = Duration::from_secs(30);
 
 /// Interval of checks for suspect and dead paths.
-const GLANCE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while streams are open: an eighth of the time after which a silent path is suspect.
-const CLOSE_GLANCE: Duration = Duration::from_millis(250);
+/// The same while a path is in use: an eighth of the time after which a silent path is suspect.
+const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Due work.
+/// The result of checking the timers.
 struct Due {
     /// Connections without a path for too long.
-    failed: Vec<Arc<State>>,
+    failed: Vec<Arc<ConnectionState>>,
     next: Instant,
     end: bool,
 }
@@ -37,20 +38,20 @@ impl PeerSession {
         loop {
             let now = Instant::now();
             let has_fallen_silent = self.detect_silence(now);
-            self.choose();
+            self.select_path();
             if has_fallen_silent {
                 self.all.report_silence();
             }
             let due = self.due(now);
             for state in due.failed {
-                let waited = self.all.path_timeout;
-                self.forget(&state, ConnectionError::NoPath { waited });
+                let waited = self.all.limits.path_timeout;
+                self.close_connection(&state, ConnectionError::NoPath { waited });
             }
             if due.end {
                 break;
             }
             tokio::select! {
-                () = self.news.notified() => {}
+                () = self.wakeup.notified() => {}
                 () = tokio::time::sleep_until(due.next) => {}
             }
         }
@@ -60,14 +61,14 @@ impl PeerSession {
     /// Whether a path has fallen silent. If it was in use, the unused ones have to answer before they replace it: the
     /// same cause may have ended them, and finding that out by use takes two more seconds.
     fn detect_silence(&self, now: Instant) -> bool {
-        let flow = self.flow();
+        let traffic = self.traffic();
         let paths = &self.inner.lock().paths;
         let silent: Vec<_> = paths
             .iter()
-            .filter(|path| path.detect_silence(now, flow))
+            .filter(|path| path.detect_silence(now, traffic))
             .collect();
-        if silent.iter().any(|path| path.is_attached()) {
-            for unused in paths.iter().filter(|path| !path.is_attached()) {
+        if silent.iter().any(|path| path.is_in_use()) {
+            for unused in paths.iter().filter(|path| !path.is_in_use()) {
                 unused.mark_suspect();
                 unused.ping();
             }
@@ -75,18 +76,22 @@ impl PeerSession {
         !silent.is_empty()
     }
 
-    /// The sum of [`State::flow`] over all connections.
-    fn flow(&self) -> [u64; 3] {
+    /// The traffic of all connections.
+    fn traffic(&self) -> Traffic {
         let all: Vec<_> = self.inner.lock().connections.values().cloned().collect();
-        all.iter()
-            .map(|state| state.flow())
-            .fold([0; 3], |sum, one| std::array::from_fn(|n| sum[n] + one[n]))
+        let stats = all.iter().filter_map(|state| state.stats());
+        stats.fold(Traffic::default(), |sum, stats| sum.plus(&stats))
     }
 
     fn due(&self, now: Instant) -> Due {
         let mut inner = self.inner.lock();
-        let runs = inner.paths.iter().any(|path| path.is_attached());
-        let mut next = now + if runs { CLOSE_GLANCE } else { GLANCE };
+        let is_active = inner.paths.iter().any(|path| path.is_in_use());
+        let mut next = now
+            + if is_active {
+                ACTIVE_CHECK_INTERVAL
+            } else {
+                CHECK_INTERVAL
+            };
         let linger = match self.all.local < self.peer {
             true => LINGER,
             false => LONG_LINGER,
@@ -96,18 +101,18 @@ impl PeerSession {
             let is_best = best.as_ref().is_some_and(|best| best.number == path.number);
             // A suspect path may recover, or times out.
             let linger = if path.is_suspect() { LONG_LINGER } else { linger };
-            match path.unused(is_best, now, linger) {
+            match path.close_deadline(is_best, now, linger) {
                 Some(when) if when <= now => path.connection.close(code::UNUSED, b""),
                 Some(when) => next = next.min(when),
                 None => {}
             }
         }
-        inner.drop_dead();
+        inner.remove_closed_paths();
 
         let mut failed = Vec::new();
         if inner.paths.is_empty() {
             let since = *inner.pathless_since.get_or_insert(now);
-            let until = since + self.all.path_timeout;
+            let until = since + self.all.limits.path_timeout;
             if until <= now {
                 failed.extend(inner.connections.values().cloned());
             } else {
@@ -116,7 +121,7 @@ impl PeerSession {
         } else {
             inner.pathless_since = None;
         }
-        let end = inner.ends(now, self.all.path_linger, &mut next);
+        let end = inner.expire(now, self.all.limits.path_linger, &mut next);
         let needs_path = !inner.connections.is_empty() && !inner.ended;
         // Sent under the lock, so that the latest value is the last one.
         self.needs_path
@@ -141,13 +146,13 @@ impl PeerSession {
         self.best.send_replace(None);
         self.healthy.send_replace(false);
         self.needs_path.send_replace(false);
-        self.news.notify_one();
+        self.wake();
     }
 }
 
 impl Inner {
-    /// Whether the session ends now.
-    fn ends(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
+    /// Ends the session if it was unused for `linger`, or brings `next` forward to that time. Returns whether it has ended.
+    fn expire(&mut self, now: Instant, linger: Duration, next: &mut Instant) -> bool {
         if self.ended {
             return true;
         }
@@ -167,14 +172,9 @@ impl Inner {
         true
     }
 
-    /// Whether it may be removed for another peer.
-    fn is_unused(&self) -> bool {
-        self.guards == 0 && self.connections.is_empty()
-    }
-
     /// Sort key for removal: sessions unused for longest come first, newly created ones last. `None` if it is in use.
-    pub(crate) fn unused(&self) -> Option<(bool, Option<Instant>)> {
-        self.is_unused()
-            .then_some((self.unused_since.is_none(), self.unused_since))
+    pub(crate) fn eviction_key(&self) -> Option<(bool, Option<Instant>)> {
+        let is_unused = self.guards == 0 && self.connections.is_empty();
+        is_unused.then_some((self.unused_since.is_none(), self.unused_since))
     }
 }

@@ -1,7 +1,7 @@
 //! Routes through relays. quinn sees the other end as an ordinary peer with a virtual address.
 //!
 //! ```text
-//!   quinn ─ to a virtual address ─► Carrier ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
+//!   quinn ─ to a virtual address ─► VirtualSocket ─► Sideband ─ RELAY ─► the relay ─ RELAY ─► the peer
 //! ```
 //!
 //! Packets to a virtual address leave in RELAY packets, and those of the other end arrive from that address. So QUIC
@@ -11,7 +11,7 @@
 //! UDP sockets neither accept packets from them nor send any there.
 
 use std::collections::HashMap;
-use std::fmt;
+
 use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -29,32 +29,32 @@ const OWN_HOST: u128 = 1;
 /// The port of all virtual addresses.
 const VIRTUAL_PORT: u16 = 1;
 
-/// The address of the peer for each endpoint that dials a connection which changes its path.
-pub(crate) const PEER: SocketAddr = SocketAddr::new(
+/// The constant address at which a dialled application connection sees its peer, on every path.
+pub(crate) const PEER_ADDRESS: SocketAddr = SocketAddr::new(
     IpAddr::V6(Ipv6Addr::from_bits(VIRTUAL_PREFIX | OWN_HOST)),
     VIRTUAL_PORT,
 );
 
-/// The routes through relays.
 #[derive(Default)]
-pub(crate) struct Relayed {
+pub(crate) struct RouteTable {
     random: RandomState,
     inner: Mutex<Inner>,
 }
 
 #[derive(Default)]
 struct Inner {
-    drawn: u64,
+    counter: u64,
     /// Virtual addresses by relay and session, for received packets.
     virtual_addresses: HashMap<(SocketAddr, SessionId), SocketAddr>,
     /// Relays and sessions by virtual address, for sent packets.
-    behind: HashMap<SocketAddr, (SocketAddr, SessionId)>,
+    circuits: HashMap<SocketAddr, (SocketAddr, SessionId)>,
 }
 
 /// A route to one peer through a relay, until it is dropped.
 pub(crate) struct Route {
     virtual_address: SocketAddr,
-    relayed: Arc<Relayed>,
+    relay_address: SocketAddr,
+    routes: Arc<RouteTable>,
 }
 
 impl Route {
@@ -62,54 +62,52 @@ impl Route {
     pub(crate) const fn virtual_address(&self) -> SocketAddr {
         self.virtual_address
     }
-}
 
-impl fmt::Debug for Route {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Route")
-            .field("virtual_address", &self.virtual_address)
-            .finish_non_exhaustive()
+    pub(crate) const fn relay_address(&self) -> SocketAddr {
+        self.relay_address
     }
 }
 
 impl Drop for Route {
     fn drop(&mut self) {
-        let mut inner = self.relayed.inner.lock();
-        if let Some(place) = inner.behind.remove(&self.virtual_address) {
-            inner.virtual_addresses.remove(&place);
+        let mut inner = self.routes.inner.lock();
+        if let Some(key) = inner.circuits.remove(&self.virtual_address) {
+            inner.virtual_addresses.remove(&key);
         }
     }
 }
 
-impl Relayed {
-    pub(crate) fn route(this: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
-        let place = (canonical(relay), session);
-        let mut inner = this.inner.lock();
-        if inner.behind.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&place) {
+impl RouteTable {
+    /// Adds the route through a circuit at a relay. `None` if there are too many, or one for this circuit exists.
+    pub(crate) fn add(self: &Arc<Self>, relay: SocketAddr, session: SessionId) -> Option<Route> {
+        let key = (canonical(relay), session);
+        let mut inner = self.inner.lock();
+        if inner.circuits.len() >= MAX_ROUTES || inner.virtual_addresses.contains_key(&key) {
             return None;
         }
         let virtual_address = loop {
             // A keyed hash of a counter, which cannot be predicted without the key.
-            inner.drawn += 1;
-            let host = u128::from(this.random.hash_one(inner.drawn));
+            inner.counter += 1;
+            let host = u128::from(self.random.hash_one(inner.counter));
             let virtual_address =
                 SocketAddr::from((Ipv6Addr::from_bits(VIRTUAL_PREFIX | host), VIRTUAL_PORT));
-            if host > OWN_HOST && !inner.behind.contains_key(&virtual_address) {
+            if host > OWN_HOST && !inner.circuits.contains_key(&virtual_address) {
                 break virtual_address;
             }
         };
-        inner.virtual_addresses.insert(place, virtual_address);
-        inner.behind.insert(virtual_address, place);
+        inner.virtual_addresses.insert(key, virtual_address);
+        inner.circuits.insert(virtual_address, key);
         drop(inner);
         Some(Route {
             virtual_address,
-            relayed: this.clone(),
+            relay_address: key.0,
+            routes: self.clone(),
         })
     }
 
     /// The relay and the session of a virtual address.
-    pub(crate) fn behind(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
-        self.inner.lock().behind.get(&virtual_address).copied()
+    pub(crate) fn resolve(&self, virtual_address: SocketAddr) -> Option<(SocketAddr, SessionId)> {
+        self.inner.lock().circuits.get(&virtual_address).copied()
     }
 
     /// The virtual address of the other end, if a RELAY packet belongs to a route of this node.
