@@ -1,4 +1,4 @@
-//! The virtual sockets under application connections and path_counter, and their endpoints.
+//! The virtual sockets under application connections and paths, and their endpoints.
 //!
 //! ```text
 //!   dialled:   quinn ─► VirtualSocket ─► the path in use ──────────────────────┐
@@ -211,7 +211,7 @@ pub(crate) struct MigratingEndpoint {
     client: ClientConfig,
     number: u16,
     socket: Arc<VirtualSocket>,
-    /// Number of earlier path_counter.
+    /// Number of earlier paths.
     path_counter: Arc<AtomicU64>,
 }
 
