@@ -27,7 +27,7 @@ pub(crate) use self::assemble::Assembly;
 use self::mainline::MainlineSettings;
 use self::scope::automatic_scope;
 use self::sockets::{Silence, Sockets, notifier};
-use crate::connectivity::join::PROOF_WITHIN;
+use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::local_network::Setting;
 use crate::connectivity::role::Reachability;
 use crate::connectivity::saved_contacts;
@@ -77,7 +77,7 @@ pub struct Builder {
     mdns: Mdns,
     mainline: MainlineSettings,
     /// How long a node waits for a proof of its reachability before it joins.
-    pub(crate) proof_within: Duration,
+    pub(crate) reachability_timeout: Duration,
 }
 
 impl Default for Builder {
@@ -108,7 +108,7 @@ impl Default for Builder {
             port_mapping: true,
             mdns: Mdns::default(),
             mainline: MainlineSettings::default(),
-            proof_within: PROOF_WITHIN,
+            reachability_timeout: CHECK_TIMEOUT,
         }
     }
 }
@@ -385,7 +385,7 @@ impl Builder {
             secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
-            reach: self.reaching(
+            reach: self.reach_config(
                 scope,
                 files
                     .as_ref()
@@ -405,13 +405,13 @@ impl Builder {
             bound => bound?,
         };
         let transport = Arc::new(transport);
-        let presence = self
+        let reachability = self
             .reach
             .then(|| Reachability::follow(transport.reach().network_report()));
         let setting = Setting {
             id: keypair.node_id(),
             network,
-            asked: if self.socket.is_some() { Vec::new() } else { listen },
+            listen: if self.socket.is_some() { Vec::new() } else { listen },
             bound: transport.local().address.sockets().to_vec(),
             scope,
             peers: self.peers.clone(),
@@ -432,7 +432,7 @@ impl Builder {
             keypair,
             transport,
             files,
-            presence,
+            reachability,
             sockets: Some(sockets),
         })
         .await
@@ -468,14 +468,14 @@ impl Builder {
             keypair,
             transport: Arc::new(transport),
             files: None,
-            presence: None,
+            reachability: None,
             sockets: None,
         })
         .await
     }
 
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
-    fn reaching(&self, scope: Scope, has_contacts: bool) -> ReachConfig {
+    fn reach_config(&self, scope: Scope, has_contacts: bool) -> ReachConfig {
         let mut reachability = ReachabilityConfig::default();
         reachability.role = self.role;
         ReachConfig {
@@ -509,7 +509,7 @@ mod tests {
 
     #[test]
     fn a_node_relays_unless_relaying_or_reachability_is_off() {
-        let relays = |builder: Builder| builder.reaching(Scope::Global, false).relay.is_some();
+        let relays = |builder: Builder| builder.reach_config(Scope::Global, false).relay.is_some();
         assert!(relays(Node::builder()));
         assert!(!relays(Node::builder().relay(false)));
         assert!(!relays(Node::builder().reach(false)));

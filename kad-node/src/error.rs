@@ -155,7 +155,7 @@ pub enum JoinError {
     )]
     NoBootstrapNodes,
     /// No known node could be used; one sentence for each.
-    #[error("{}", together(.0))]
+    #[error("{}", group_by_reason(.0))]
     Unreachable(Vec<String>),
     /// No node of the Mainline DHT has answered; with the entry points, or why their names cannot be resolved.
     #[error(
@@ -175,10 +175,10 @@ pub enum JoinError {
 }
 
 /// Addresses that are listed for each reason; further ones are counted.
-const MAX_NAMED: usize = 4;
+const MAX_LISTED: usize = 4;
 
 /// Groups addresses with the same reason: `a, b: no answer`.
-fn together(sentences: &[String]) -> String {
+fn group_by_reason(sentences: &[String]) -> String {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for sentence in sentences {
         let (address, reason) = sentence.split_once(": ").unwrap_or(("", sentence));
@@ -193,8 +193,8 @@ fn together(sentences: &[String]) -> String {
         }
     }
     let grouped = groups.into_iter().map(|(reason, addresses)| {
-        let named = addresses[..addresses.len().min(MAX_NAMED)].join(", ");
-        match addresses.len().checked_sub(MAX_NAMED) {
+        let named = addresses[..addresses.len().min(MAX_LISTED)].join(", ");
+        match addresses.len().checked_sub(MAX_LISTED) {
             _ if named.is_empty() => reason.to_owned(),
             None | Some(0) => format!("{named}: {reason}"),
             Some(more) => format!("{named} and {more} more: {reason}"),
@@ -209,11 +209,11 @@ mod tests {
 
     #[test]
     fn addresses_with_the_same_reason_are_grouped() {
-        let told = |sentences: &[&str]| {
+        let message = |sentences: &[&str]| {
             JoinError::Unreachable(sentences.iter().map(ToString::to_string).collect()).to_string()
         };
         assert_eq!(
-            told(&[
+            message(&[
                 "192.0.2.7:4000: no answer",
                 "[2001:db8::7]:4000: no answer",
                 "192.0.2.8:4000: another network",
@@ -221,18 +221,18 @@ mod tests {
             "192.0.2.7:4000, [2001:db8::7]:4000: no answer; 192.0.2.8:4000: another network"
         );
         assert_eq!(
-            told(&["a: no", "b: no", "c: no", "d: no", "e: no"]),
+            message(&["a: no", "b: no", "c: no", "d: no", "e: no"]),
             "a, b, c, d and 1 more: no"
         );
         assert_eq!(
-            told(&["a: no", "a: no"]),
+            message(&["a: no", "a: no"]),
             "a: no",
             "an address that was given twice"
         );
         assert_eq!(
-            told(&["nothing came of it", "nothing came of it"]),
+            message(&["nothing came of it", "nothing came of it"]),
             "nothing came of it"
         );
-        assert_eq!(told(&["nothing came of it"]), "nothing came of it");
+        assert_eq!(message(&["nothing came of it"]), "nothing came of it");
     }
 }

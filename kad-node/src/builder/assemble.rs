@@ -14,16 +14,16 @@ use super::Builder;
 use super::shutdown::{Shutdown, ending};
 use super::sockets::{Silence, Sockets};
 use crate::clock::Clock;
-use crate::connectivity::join::{Joiner, Proof};
+use crate::connectivity::join::{Joiner, ReachabilityCheck};
 use crate::connectivity::local_network::LocalNetwork;
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search, Triggers};
-use crate::connectivity::peer_record::{PAUSE, PeerRecordPublisher};
-use crate::connectivity::role::{Reachability, RoleUpdater, first_role};
+use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};
+use crate::connectivity::role::{Reachability, RoleUpdater, initial_role};
 use crate::connectivity::saved_contacts;
 use crate::crawl::full_table::TableCrawler;
-use crate::engine::driver::{Driver, Parts};
-use crate::engine::handle::{DriverHandle, Start};
+use crate::engine::driver::{Driver, DriverParts};
+use crate::engine::handle::{DriverHandle, Startup};
 use crate::engine::membership::{JoinState, TableState};
 use crate::node::{Applications, Inner, ProxyError, TransportAccess, WithdrawRecord};
 use crate::peer::identify;
@@ -44,7 +44,7 @@ pub(crate) struct Assembly<T: Transport> {
     pub(crate) transport: Arc<T>,
     pub(crate) files: Option<DataDirectory>,
     /// The reachability that the transport detects; `None` if it does not.
-    pub(crate) presence: Option<watch::Receiver<Reachability<T::Address>>>,
+    pub(crate) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
     /// Only with QUIC.
     pub(crate) sockets: Option<Sockets>,
 }
@@ -58,7 +58,7 @@ impl Builder {
             keypair,
             transport,
             files,
-            presence,
+            reachability,
             sockets,
         } = assembly;
         let opening = self.opening(&keypair, files.as_ref());
@@ -67,7 +67,7 @@ impl Builder {
         let mut config = self
             .config
             .unwrap_or_else(|| Config::for_network(&self.parameters));
-        let role = first_role(self.role, presence.as_ref());
+        let role = initial_role(self.role, reachability.as_ref());
         config.client_mode = role == Role::Client;
         config.stores &= self.stores;
         let stores = config.stores;
@@ -98,16 +98,16 @@ impl Builder {
             u64::from_be_bytes(seed),
             clock.now(),
         );
-        let (orders, waiting) = mpsc::channel(MAX_COMMANDS);
+        let (commands, waiting) = mpsc::channel(MAX_COMMANDS);
         let (events, _) = broadcast::channel(MAX_EVENTS);
         let (table_state, table_states) = watch::channel(TableState::Empty);
         let saved: VecDeque<_> = match &files {
             Some(files) => saved_contacts::read(&files.path("contacts.json"), &network).into(),
             None => VecDeque::new(),
         };
-        let remembered = Arc::new(Mutex::new(saved));
+        let recent_contacts = Arc::new(Mutex::new(saved));
         let repair_bytes = Arc::new(AtomicU64::new(0));
-        let parts = Parts {
+        let parts = DriverParts {
             machine,
             clock,
             transport: transport.clone(),
@@ -116,18 +116,20 @@ impl Builder {
             policy: policy.clone(),
             storage: storage.clone(),
             reader: reader.clone(),
-            orders: waiting,
+            commands: waiting,
             events: events.clone(),
             table_state,
-            remembered: remembered.clone(),
+            recent_contacts: recent_contacts.clone(),
             keypair: keypair.clone(),
             repair_bytes: repair_bytes.clone(),
         };
         let driver = tokio::spawn(Driver::run(parts));
 
-        let engine = DriverHandle::new(orders);
-        let hears = sockets.as_ref().is_some_and(|sockets| sockets.setting.hears());
-        let (role_changes, has_role) = watch::channel(role);
+        let engine = DriverHandle::new(commands);
+        let uses_mdns = sockets
+            .as_ref()
+            .is_some_and(|sockets| sockets.setting.uses_mdns());
+        let (role_changes, role_receiver) = watch::channel(role);
         #[cfg(feature = "mainline")]
         let shared_port = sockets.as_ref().map(|sockets| sockets.transport.clone());
         let (quic, local_network) = match sockets {
@@ -137,9 +139,9 @@ impl Builder {
                     transport.clone(),
                     engine.downgrade(),
                     table_states.clone(),
-                    has_role.clone(),
+                    role_receiver.clone(),
                 );
-                let applications = Applications::new(sockets.transport, local_network.neighbour_addresses());
+                let applications = Applications::new(sockets.transport, local_network.mdns_addresses());
                 (Some((sockets.silence, applications)), Some(local_network))
             }
             None => (None, None),
@@ -147,15 +149,18 @@ impl Builder {
         let (state, join) = watch::channel(JoinState::Joining);
         // Only a node that can become a server needs a proof.
         let proves = self.role == RoleChoice::Auto && role == Role::Client;
-        let proof = presence.clone().filter(|_| proves).map(|presence| Proof {
-            presence,
-            codec: Codec::new(rules, scope),
-            within: self.proof_within,
-        });
+        let proof = reachability
+            .clone()
+            .filter(|_| proves)
+            .map(|reachability| ReachabilityCheck {
+                reachability,
+                codec: Codec::new(rules, scope),
+                within: self.reachability_timeout,
+            });
         #[cfg(not(feature = "mainline"))]
-        let is_lost = None;
+        let bootstrap_failed = None;
         #[cfg(feature = "mainline")]
-        let is_lost = match (shared_port, self.mainline.entry_points()) {
+        let bootstrap_failed = match (shared_port, self.mainline.entry_points()) {
             (Some(transport), entry_points) if !entry_points.is_empty() => {
                 let socket = transport.krpc_socket().expect("the transport is new");
                 let file = files.as_ref().map(|files| files.path("mainline.json"));
@@ -172,13 +177,13 @@ impl Builder {
                     table_state: table_states.clone(),
                     join: state.clone(),
                 };
-                let is_lost = watch::Sender::new(false);
+                let bootstrap_failed = watch::Sender::new(false);
                 tokio::spawn(search.run(Triggers {
-                    is_lost: is_lost.subscribe(),
-                    role: has_role.clone(),
-                    moves: local_network.as_ref().and_then(LocalNetwork::moves),
+                    bootstrap_failed: bootstrap_failed.subscribe(),
+                    role: role_receiver.clone(),
+                    network_changes: local_network.as_ref().and_then(LocalNetwork::network_changes),
                 }));
-                Some(is_lost)
+                Some(bootstrap_failed)
             }
             _ => None,
         };
@@ -186,13 +191,13 @@ impl Builder {
             transport: transport.clone(),
             engine: engine.downgrade(),
             peers: self.peers,
-            hears,
-            reachability: presence.clone(),
-            moves: local_network.as_ref().and_then(LocalNetwork::moves),
-            remembered,
+            uses_mdns,
+            reachability: reachability.clone(),
+            network_changes: local_network.as_ref().and_then(LocalNetwork::network_changes),
+            recent_contacts,
             state,
             proof,
-            is_lost,
+            bootstrap_failed,
         };
         if let TableMode::Full(full) = self.table {
             let crawler = TableCrawler {
@@ -205,26 +210,29 @@ impl Builder {
             tokio::spawn(crawler.run());
         }
         tokio::spawn(joiner.run(table_states.clone()));
-        if let (RoleChoice::Auto, Some(presence)) = (self.role, &presence) {
-            let keeper = RoleUpdater {
-                presence: presence.clone(),
+        if let (RoleChoice::Auto, Some(reachability)) = (self.role, &reachability) {
+            let publisher = RoleUpdater {
+                reachability: reachability.clone(),
                 engine: engine.downgrade(),
                 role: role_changes,
             };
-            tokio::spawn(keeper.run());
+            tokio::spawn(publisher.run());
         }
-        let record = presence.clone().filter(|_| self.peer_record).map(|presence| {
-            let keeper = PeerRecordPublisher {
-                keypair: keypair.clone(),
-                rules,
-                presence,
-                join: join.clone(),
-                engine: engine.downgrade(),
-                enough: write_quorum,
-                pause: PAUSE,
-            };
-            keeper.start()
-        });
+        let record = reachability
+            .clone()
+            .filter(|_| self.peer_record)
+            .map(|reachability| {
+                let publisher = PeerRecordPublisher {
+                    keypair: keypair.clone(),
+                    rules,
+                    reachability,
+                    join: join.clone(),
+                    engine: engine.downgrade(),
+                    enough: write_quorum,
+                    min_interval: MIN_WRITE_INTERVAL,
+                };
+                publisher.start()
+            });
         let published = record.as_ref().map(|record| record.published());
         let withdraw_record = record.map(|record| -> WithdrawRecord {
             Box::new(move || {
@@ -233,7 +241,7 @@ impl Builder {
             })
         });
 
-        let engine = engine.with_start(Start {
+        let engine = engine.with_startup(Startup {
             table_state: table_states,
             join: join.clone(),
         });
@@ -256,8 +264,8 @@ impl Builder {
             quorum,
             write_quorum,
             k: usize::from(self.parameters.k),
-            role: has_role,
-            presence,
+            role: role_receiver,
+            presence: reachability,
             published,
             withdraw_record,
             stores,

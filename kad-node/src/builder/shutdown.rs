@@ -19,16 +19,16 @@ use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
 
 /// How often the contacts are saved.
-const SNAPSHOT_EVERY: Duration = Duration::from_secs(300);
+const SAVE_INTERVAL: Duration = Duration::from_secs(300);
 
 /// The interval of attempts until the first contacts are saved, as the node may crash soon after its start.
-const FIRST_SNAPSHOT_EVERY: Duration = Duration::from_secs(5);
+const FIRST_SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Contacts that are notified when a node stops: those nearest to its id, which refer the most lookups to it.
 const MAX_NOTIFIED: usize = 64;
 
 /// Time limit for notifying them: a round trip, and a handshake if the connection has expired.
-const NOTIFIED_WITHIN: Duration = Duration::from_millis(500);
+const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The parts that are needed to stop a node.
 pub(super) struct Shutdown<'a, T: Transport> {
@@ -59,7 +59,7 @@ pub(super) fn ending<T: Transport>(ending: Shutdown<'_, T>) -> Running {
     let saving = engine.downgrade();
     tokio::spawn(async move {
         let mut driver = driver;
-        let mut snapshot = Instant::now() + FIRST_SNAPSHOT_EVERY;
+        let mut snapshot = Instant::now() + FIRST_SAVE_INTERVAL;
         let machine = loop {
             tokio::select! {
                 ended = &mut driver => break ended,
@@ -69,11 +69,11 @@ pub(super) fn ending<T: Transport>(ending: Shutdown<'_, T>) -> Running {
                 }
                 () = sleep_until(snapshot), if files.is_some() => {
                     let contacts = saving.contacts().await.unwrap_or_default();
-                    snapshot = Instant::now() + FIRST_SNAPSHOT_EVERY;
+                    snapshot = Instant::now() + FIRST_SAVE_INTERVAL;
                     // Keep the contacts of the last run while there are no others.
                     if let (Some(files), false) = (&files, contacts.is_empty()) {
                         save(files, &network, &contacts);
-                        snapshot = Instant::now() + SNAPSHOT_EVERY;
+                        snapshot = Instant::now() + SAVE_INTERVAL;
                     }
                 }
             }
@@ -150,7 +150,7 @@ async fn notify<T: Transport>(transport: &T, codec: &Codec, contacts: Vec<Contac
         }
     });
     // The others detect it by a timeout.
-    let _ = timeout(NOTIFIED_WITHIN, notified).await;
+    let _ = timeout(NOTIFY_TIMEOUT, notified).await;
 }
 
 fn save<A: WireAddress>(files: &DataDirectory, network: &NetworkId, contacts: &[Contact<A>]) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_net::quic::QuicTransport;
 
-use crate::connectivity::local_network::{News, Setting};
+use crate::connectivity::local_network::{LocalEvent, Setting};
 
 /// Makes a transport drop all packets.
 pub(super) type Silence = Box<dyn Fn() + Send + Sync>;
@@ -17,12 +17,12 @@ pub(crate) struct Sockets {
 }
 
 /// Passes changes of the local network to the transport.
-pub(super) fn notifier(transport: Arc<QuicTransport>) -> Box<dyn Fn(News) + Send + Sync> {
+pub(super) fn notifier(transport: Arc<QuicTransport>) -> Box<dyn Fn(LocalEvent) + Send + Sync> {
     Box::new(move |news| match news {
-        News::Moved(addresses) => {
+        LocalEvent::NetworkChanged(addresses) => {
             transport.network_changed();
             transport.reach().network_changed(addresses);
         }
-        News::Mapped(address) => transport.reach().set_mapped(address.into_iter().collect()),
+        LocalEvent::Mapped(address) => transport.reach().set_mapped(address.into_iter().collect()),
     })
 }

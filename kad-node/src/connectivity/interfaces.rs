@@ -15,23 +15,23 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The polling interval: short, so that a laptop that is opened elsewhere is connected again within seconds.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Addresses of this machine that are read; hosts of containers may have more, which others cannot use.
 const MAX_ADDRESSES: usize = 64;
 
 /// If the wall clock gains this much on the monotonic one, the machine was asleep, and its connections are dead.
-const ASLEEP: Duration = Duration::from_secs(20);
+const SLEEP_THRESHOLD: Duration = Duration::from_secs(20);
 
 /// The addresses of the machine at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct State {
+struct Snapshot {
     addresses: BTreeSet<IpAddr>,
     /// The source addresses towards the internet.
     sources: (Option<Ipv4Addr>, Option<Ipv6Addr>),
 }
 
-impl State {
+impl Snapshot {
     fn now() -> std::io::Result<Self> {
         let found = if_addrs::get_if_addrs()?.into_iter();
         let usable = found
@@ -44,7 +44,7 @@ impl State {
     }
 
     /// Whether the machine is in another network than before.
-    fn is_elsewhere(&self, before: &Self) -> bool {
+    fn is_other_network(&self, before: &Self) -> bool {
         let prefix = |ip: Option<Ipv6Addr>| ip.map(|ip| ip.to_bits() >> 64);
         let ((v4, v6), (v4_before, v6_before)) = (self.sources, before.sources);
         let offline = v4.is_none() && v6.is_none();
@@ -83,7 +83,7 @@ fn sources() -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
 /// The state of the last poll.
 #[derive(Debug, Default)]
 struct Tracker {
-    last: Option<State>,
+    last: Option<Snapshot>,
     clocks: Option<(Instant, SystemTime)>,
     /// Configured listening addresses that the machine does not have now.
     missing: BTreeSet<IpAddr>,
@@ -93,39 +93,44 @@ struct Tracker {
 #[derive(Debug, PartialEq, Eq)]
 struct Change {
     addresses: Option<Vec<IpAddr>>,
-    has_moved: bool,
+    network_changed: bool,
     /// Listening addresses that have disappeared.
-    gone: Vec<IpAddr>,
-    back: Vec<IpAddr>,
+    lost: Vec<IpAddr>,
+    restored: Vec<IpAddr>,
 }
 
 impl Tracker {
-    fn diff(&mut self, state: State, listens: &[IpAddr], (monotonic, wall): (Instant, SystemTime)) -> Change {
+    fn diff(
+        &mut self,
+        state: Snapshot,
+        listens: &[IpAddr],
+        (monotonic, wall): (Instant, SystemTime),
+    ) -> Change {
         let slept = self
             .clocks
             .replace((monotonic, wall))
             .is_some_and(|(then, wall_then)| {
                 let passed = wall.duration_since(wall_then).unwrap_or_default();
-                passed.saturating_sub(monotonic.saturating_duration_since(then)) > ASLEEP
+                passed.saturating_sub(monotonic.saturating_duration_since(then)) > SLEEP_THRESHOLD
             });
         let missing: BTreeSet<IpAddr> = listens
             .iter()
             .filter(|ip| !state.addresses.contains(ip))
             .copied()
             .collect();
-        let gone: Vec<_> = missing.difference(&self.missing).copied().collect();
-        let back: Vec<_> = self.missing.difference(&missing).copied().collect();
+        let lost: Vec<_> = missing.difference(&self.missing).copied().collect();
+        let restored: Vec<_> = self.missing.difference(&missing).copied().collect();
         self.missing = missing;
         let before = self.last.replace(state.clone());
         let changed = before
             .as_ref()
             .is_none_or(|before| before.addresses != state.addresses);
-        let elsewhere = before.is_some_and(|before| state.is_elsewhere(&before));
+        let elsewhere = before.is_some_and(|before| state.is_other_network(&before));
         Change {
             addresses: changed.then(|| state.addresses.into_iter().collect()),
-            has_moved: elsewhere || slept || !back.is_empty(),
-            gone,
-            back,
+            network_changed: elsewhere || slept || !restored.is_empty(),
+            lost,
+            restored,
         }
     }
 }
@@ -135,7 +140,7 @@ impl Tracker {
 pub(crate) struct Interfaces {
     task: JoinHandle<()>,
     addresses: watch::Receiver<Vec<IpAddr>>,
-    moves: watch::Receiver<u64>,
+    network_changes: watch::Receiver<u64>,
 }
 
 impl Interfaces {
@@ -147,15 +152,15 @@ impl Interfaces {
             .filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
             .collect();
         let (address_sender, addresses) = watch::channel(Vec::new());
-        let (move_sender, moves) = watch::channel(0_u64);
+        let (move_sender, network_changes) = watch::channel(0_u64);
         let task = tokio::spawn(async move {
             let mut tracker = Tracker::default();
-            let mut polls = tokio::time::interval(LOOK_EVERY);
+            let mut polls = tokio::time::interval(POLL_INTERVAL);
             polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 polls.tick().await;
                 // The system call may block while the network changes.
-                let Ok(state) = tokio::task::spawn_blocking(State::now).await else {
+                let Ok(state) = tokio::task::spawn_blocking(Snapshot::now).await else {
                     return; // The runtime ends.
                 };
                 let state = match state {
@@ -166,25 +171,25 @@ impl Interfaces {
                     }
                 };
                 let change = tracker.diff(state, &listens, (Instant::now(), SystemTime::now()));
-                for ip in change.gone {
+                for ip in change.lost {
                     tracing::warn!(%ip, "this machine has lost a listening address; the node uses it again when it returns");
                 }
-                for ip in change.back {
+                for ip in change.restored {
                     tracing::info!(%ip, "a listening address has returned");
                 }
                 if let Some(addresses) = change.addresses {
                     address_sender.send_replace(addresses);
                 }
-                if change.has_moved {
+                if change.network_changed {
                     tracing::info!("the network has changed");
-                    move_sender.send_modify(|moves| *moves += 1);
+                    move_sender.send_modify(|network_changes| *network_changes += 1);
                 }
             }
         });
         Self {
             task,
             addresses,
-            moves,
+            network_changes,
         }
     }
 
@@ -194,8 +199,8 @@ impl Interfaces {
     }
 
     /// Counts moves.
-    pub(crate) fn moves(&self) -> watch::Receiver<u64> {
-        self.moves.clone()
+    pub(crate) fn network_changes(&self) -> watch::Receiver<u64> {
+        self.network_changes.clone()
     }
 }
 
@@ -209,8 +214,8 @@ impl Drop for Interfaces {
 mod tests {
     use super::*;
 
-    fn state(addresses: &[&str], v4: Option<&str>, v6: Option<&str>) -> State {
-        State {
+    fn state(addresses: &[&str], v4: Option<&str>, v6: Option<&str>) -> Snapshot {
+        Snapshot {
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
             sources: (v4.map(|ip| ip.parse().unwrap()), v6.map(|ip| ip.parse().unwrap())),
         }
@@ -230,11 +235,15 @@ mod tests {
         Clocks(Instant::now(), SystemTime::now())
     }
 
-    fn moves(polls: &[State]) -> Vec<bool> {
+    fn network_changes(polls: &[Snapshot]) -> Vec<bool> {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         polls
             .iter()
-            .map(|state| tracker.diff(state.clone(), &[], clocks.pass(2, 0)).has_moved)
+            .map(|state| {
+                tracker
+                    .diff(state.clone(), &[], clocks.pass(2, 0))
+                    .network_changed
+            })
             .collect()
     }
 
@@ -244,7 +253,7 @@ mod tests {
         let offline = state(&[], None, None);
         let office = state(&["10.2.3.4"], Some("10.2.3.4"), None);
         assert_eq!(
-            moves(&[
+            network_changes(&[
                 home.clone(),
                 home.clone(),
                 offline,
@@ -256,7 +265,7 @@ mod tests {
         );
         let with_v6 = |ip: &str| state(&["192.168.1.7", ip], Some("192.168.1.7"), Some(ip));
         assert_eq!(
-            moves(&[
+            network_changes(&[
                 home.clone(),
                 with_v6("2001:db8:1::1"),
                 with_v6("2001:db8:2::1"),
@@ -277,7 +286,7 @@ mod tests {
         );
         tracker.diff(home, &[], clocks.pass(2, 0));
         let change = tracker.diff(bridge.clone(), &[], clocks.pass(2, 0));
-        assert!(!change.has_moved);
+        assert!(!change.network_changed);
         assert_eq!(change.addresses.unwrap().len(), 2);
         assert_eq!(tracker.diff(bridge, &[], clocks.pass(2, 0)).addresses, None);
     }
@@ -286,7 +295,7 @@ mod tests {
     fn without_a_default_route_another_address_is_a_move() {
         let cable = |ip: &str| state(&[ip], None, None);
         assert_eq!(
-            moves(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
+            network_changes(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
             [false, false, true]
         );
     }
@@ -295,13 +304,13 @@ mod tests {
     fn a_sleep_is_a_move_and_a_delay_is_not() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
-        let mut has_moved =
-            |awake, asleep| (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).has_moved;
-        assert!(!has_moved(2, 0));
-        assert!(!has_moved(90, 0), "the thread was delayed");
-        assert!(!has_moved(2, 5), "the clock was set");
-        assert!(has_moved(2, 3600));
-        assert!(!has_moved(2, 0));
+        let mut network_changed =
+            |awake, asleep| (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).network_changed;
+        assert!(!network_changed(2, 0));
+        assert!(!network_changed(90, 0), "the thread was delayed");
+        assert!(!network_changed(2, 5), "the clock was set");
+        assert!(network_changed(2, 3600));
+        assert!(!network_changed(2, 0));
     }
 
     #[test]
@@ -310,9 +319,9 @@ mod tests {
         let listens: [IpAddr; 1] = ["192.168.1.7".parse().unwrap()];
         let here = state(&["192.168.1.7", "10.0.0.1"], Some("10.0.0.1"), None);
         let away = state(&["10.0.0.1"], Some("10.0.0.1"), None);
-        let mut diff = |state: &State| {
+        let mut diff = |state: &Snapshot| {
             let change = tracker.diff(state.clone(), &listens, clocks.pass(2, 0));
-            (change.gone.len(), change.back.len(), change.has_moved)
+            (change.lost.len(), change.restored.len(), change.network_changed)
         };
         let changes: Vec<_> = [&here, &away, &away, &here, &here]
             .into_iter()
@@ -332,7 +341,7 @@ mod tests {
 
     #[test]
     fn the_addresses_of_this_machine_can_be_read() {
-        let state = State::now().unwrap();
+        let state = Snapshot::now().unwrap();
         assert!(!state.addresses.iter().any(IpAddr::is_loopback));
     }
 }

@@ -13,34 +13,34 @@ use kad_core::{Command, Contact, MAX_SEEDS, outcome};
 use kad_net::Transport;
 use tokio::sync::watch;
 
-use self::halves::ASK_EVERY;
+use self::halves::PARTITION_CHECK_INTERVAL;
 #[cfg(feature = "mainline")]
-pub(crate) use self::halves::{draw, merge_with};
-use self::proof::BEGIN_WITH;
-pub(crate) use self::proof::{PROOF_WITHIN, Proof};
+pub(crate) use self::halves::{merge_partitions, random_below};
+use self::proof::INITIAL_BOOTSTRAP_DIALS;
+pub(crate) use self::proof::{CHECK_TIMEOUT, ReachabilityCheck};
 use super::role::Reachability;
 use crate::engine::handle::WeakDriverHandle;
-use crate::engine::membership::{JoinState, Remembered, TableState};
+use crate::engine::membership::{JoinState, RecentContacts, TableState};
 use crate::error::{JoinError, NodeError};
 use crate::peer::{Peer, identify};
 
-/// The pause after the first failed attempt; it doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after the first failed attempt; it doubles up to [`MAX_RETRY_DELAY`].
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The longest pause between attempts: the node is back at most this long after its network is.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The other bootstrap nodes are awaited for at most this long once one has answered: three round trips of a bad path.
-const GRACE: Duration = Duration::from_secs(1);
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// They are awaited for at least this long, as busy machines answer late.
-const LEAST_GRACE: Duration = Duration::from_millis(50);
+const MIN_GRACE_PERIOD: Duration = Duration::from_millis(50);
 /// Between these limits, they are awaited for this multiple of the time that the first answer took.
-const GRACE_PER_ANSWER: u32 = 4;
+const GRACE_FACTOR: u32 = 4;
 
 /// How long a node without bootstrap nodes waits for mDNS before it reports that it is alone. mDNS answers within a
 /// tenth of a second, and repeats a lost query after one.
-const NEIGHBOURS_WITHIN: Duration = Duration::from_secs(3);
+const MDNS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The delay after a change of network, as addresses and routes appear one by one.
-const SETTLING: Duration = Duration::from_secs(1);
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
 
 /// The task that joins the network.
 pub(crate) struct Joiner<T: Transport> {
@@ -48,33 +48,33 @@ pub(crate) struct Joiner<T: Transport> {
     pub(crate) engine: WeakDriverHandle<T::Address>,
     pub(crate) peers: Vec<Peer>,
     /// Whether mDNS may find the first contact.
-    pub(crate) hears: bool,
+    pub(crate) uses_mdns: bool,
     /// Counts changes of network.
-    pub(crate) moves: Option<watch::Receiver<u64>>,
+    pub(crate) network_changes: Option<watch::Receiver<u64>>,
     /// A new reservation at a relay shows that an outage is over.
     pub(crate) reachability: Option<watch::Receiver<Reachability<T::Address>>>,
     /// Contacts of the last run, and those added since.
-    pub(crate) remembered: Remembered<T::Address>,
+    pub(crate) recent_contacts: RecentContacts<T::Address>,
     pub(crate) state: watch::Sender<JoinState>,
     /// Set if the node has to find out whether it is reachable before it joins.
-    pub(crate) proof: Option<Proof<T::Address>>,
+    pub(crate) proof: Option<ReachabilityCheck<T::Address>>,
     /// Set while joining through known nodes fails, so that members are looked for in the Mainline DHT; `None` if the
     /// node does not use it.
-    pub(crate) is_lost: Option<watch::Sender<bool>>,
+    pub(crate) bootstrap_failed: Option<watch::Sender<bool>>,
 }
 
 impl<T: Transport> Joiner<T> {
     /// Joins, waits until all contacts are lost or the network has changed, and joins again; ends with the node.
     pub(crate) async fn run(mut self, mut table_state: watch::Receiver<TableState>) {
-        let mut pause = FIRST_PAUSE;
-        let mut moves = self.moves.take();
+        let mut pause = MIN_RETRY_DELAY;
+        let mut network_changes = self.network_changes.take();
         let mut proof = self.proof.take();
         loop {
             let mut was_contacted = false;
             let has_new_relay = new_relay(self.reachability.clone());
             match self.attempt_reporting(&mut table_state, &mut proof).await {
                 Err(JoinError::Stopped) => return,
-                Err(JoinError::NoBootstrapNodes) if self.is_lost.is_none() => {
+                Err(JoinError::NoBootstrapNodes) if self.bootstrap_failed.is_none() => {
                     if !self.wait_for_contact(&mut table_state).await {
                         return;
                     }
@@ -95,26 +95,26 @@ impl<T: Transport> Joiner<T> {
                     let found = tokio::select! {
                         found = tokio::time::timeout(pause, contacted) => found,
                         () = has_new_relay => Ok(true),
-                        () = moved(&mut moves) => {
-                            pause = FIRST_PAUSE;
-                            tokio::time::sleep(SETTLING).await;
+                        () = moved(&mut network_changes) => {
+                            pause = MIN_RETRY_DELAY;
+                            tokio::time::sleep(SETTLE_DELAY).await;
                             continue;
                         }
                     };
-                    pause = (pause * 2).min(LONGEST_PAUSE);
+                    pause = (pause * 2).min(MAX_RETRY_DELAY);
                     match found {
                         Ok(false) => return,
                         // Join through the new contact, and try the bootstrap nodes again as well.
-                        Ok(true) if has_tried => tokio::time::sleep(FIRST_PAUSE).await,
+                        Ok(true) if has_tried => tokio::time::sleep(MIN_RETRY_DELAY).await,
                         Ok(true) | Err(_) => {}
                     }
                     continue;
                 }
                 Ok(()) => {}
             }
-            pause = FIRST_PAUSE;
+            pause = MIN_RETRY_DELAY;
             self.state.send_replace(JoinState::Joined);
-            self.set_lost(false);
+            self.set_bootstrap_failed(false);
             if was_contacted {
                 // The first contact may belong to a network that already exists. If this lookup fails, the next bucket
                 // refresh replaces it.
@@ -124,7 +124,7 @@ impl<T: Transport> Joiner<T> {
                     .ask::<outcome::Closest<_>>(Command::FindNode { target })
                     .await;
             }
-            if !self.stay(&mut table_state, &mut moves).await {
+            if !self.wait_for_rejoin(&mut table_state, &mut network_changes).await {
                 return;
             }
         }
@@ -132,7 +132,7 @@ impl<T: Transport> Joiner<T> {
 
     /// Reports a failed attempt. The search in the Mainline DHT reports the first one, if it fails too.
     fn report(&self, error: JoinError, retry_in: Duration) {
-        self.set_lost(true);
+        self.set_bootstrap_failed(true);
         if error == JoinError::NoBootstrapNodes {
             return;
         }
@@ -141,22 +141,22 @@ impl<T: Transport> Joiner<T> {
             ?retry_in,
             "could not join; check that the bootstrap nodes run, and that this network allows outgoing UDP"
         );
-        if self.is_lost.is_none() || *self.state.borrow() != JoinState::Joining {
+        if self.bootstrap_failed.is_none() || *self.state.borrow() != JoinState::Joining {
             self.state.send_replace(JoinState::Failed(error));
         }
     }
 
-    fn set_lost(&self, is_lost: bool) {
-        if let Some(sender) = &self.is_lost {
-            sender.send_if_modified(|before| std::mem::replace(before, is_lost) != is_lost);
+    fn set_bootstrap_failed(&self, bootstrap_failed: bool) {
+        if let Some(sender) = &self.bootstrap_failed {
+            sender.send_if_modified(|before| std::mem::replace(before, bootstrap_failed) != bootstrap_failed);
         }
     }
 
     /// Waits until all contacts are lost or the network has changed; false if the node has stopped.
-    async fn stay(
+    async fn wait_for_rejoin(
         &self,
         table_state: &mut watch::Receiver<TableState>,
-        moves: &mut Option<watch::Receiver<u64>>,
+        network_changes: &mut Option<watch::Receiver<u64>>,
     ) -> bool {
         loop {
             let lost = async {
@@ -167,23 +167,23 @@ impl<T: Transport> Joiner<T> {
             };
             tokio::select! {
                 is_running = lost => return is_running,
-                () = moved(moves) => {
+                () = moved(network_changes) => {
                     // Announces the new address to others, and removes contacts that are unreachable from here.
-                    tokio::time::sleep(SETTLING).await;
+                    tokio::time::sleep(SETTLE_DELAY).await;
                     return true;
                 }
-                () = tokio::time::sleep(ASK_EVERY), if !self.peers.is_empty() => {}
+                () = tokio::time::sleep(PARTITION_CHECK_INTERVAL), if !self.peers.is_empty() => {}
             }
-            self.look_for_partition().await;
+            self.check_for_partition().await;
         }
     }
 
     /// Waits for the first contact; false if the node has stopped.
     async fn wait_for_contact(&self, table_state: &mut watch::Receiver<TableState>) -> bool {
-        if self.hears {
+        if self.uses_mdns {
             // A node found by mDNS is used to join at once.
             let neighbours = table_state.wait_for(|&table_state| table_state == TableState::Joined);
-            if let Ok(joined) = tokio::time::timeout(NEIGHBOURS_WITHIN, neighbours).await {
+            if let Ok(joined) = tokio::time::timeout(MDNS_TIMEOUT, neighbours).await {
                 return joined.is_ok();
             }
         }
@@ -200,7 +200,7 @@ impl<T: Transport> Joiner<T> {
     async fn attempt_reporting(
         &self,
         table_state: &mut watch::Receiver<TableState>,
-        proof: &mut Option<Proof<T::Address>>,
+        proof: &mut Option<ReachabilityCheck<T::Address>>,
     ) -> Result<(), JoinError> {
         let attempt = self.attempt(proof);
         tokio::pin!(attempt);
@@ -221,26 +221,28 @@ impl<T: Transport> Joiner<T> {
     }
 
     /// Dials only a few nodes before a proof of reachability, as dialled nodes cannot contribute to it.
-    async fn attempt(&self, proof: &mut Option<Proof<T::Address>>) -> Result<(), JoinError> {
-        let remembered: Vec<_> = match self.remembered.lock() {
-            Ok(remembered) => remembered.iter().rev().cloned().collect(),
+    async fn attempt(&self, proof: &mut Option<ReachabilityCheck<T::Address>>) -> Result<(), JoinError> {
+        let recent_contacts: Vec<_> = match self.recent_contacts.lock() {
+            Ok(recent_contacts) => recent_contacts.iter().rev().cloned().collect(),
             Err(_) => Vec::new(),
         };
-        if self.peers.is_empty() && remembered.is_empty() {
+        if self.peers.is_empty() && recent_contacts.is_empty() {
             return Err(JoinError::NoBootstrapNodes);
         }
         let mut errors = Vec::new();
-        let has_remembered = !remembered.is_empty();
-        let at_once = proof.as_ref().map_or(self.peers.len(), |_| BEGIN_WITH);
+        let has_remembered = !recent_contacts.is_empty();
+        let at_once = proof
+            .as_ref()
+            .map_or(self.peers.len(), |_| INITIAL_BOOTSTRAP_DIALS);
         let (mut contacts, tried) = self.dial(&self.peers, at_once, has_remembered, &mut errors).await;
         let has_seeds = !contacts.is_empty() || has_remembered;
         if let Some(proof) = proof.take_if(|_| has_seeds) {
-            proof.find(&*self.transport, &contacts, &remembered).await;
+            proof.run(&*self.transport, &contacts, &recent_contacts).await;
             let others = &self.peers[tried..];
             contacts.extend(self.dial(others, others.len(), true, &mut errors).await.0);
         }
         // The latest contacts come first.
-        let mut seeds: Vec<_> = contacts.into_iter().rev().chain(remembered).collect();
+        let mut seeds: Vec<_> = contacts.into_iter().rev().chain(recent_contacts).collect();
         seeds.truncate(MAX_SEEDS);
         if seeds.is_empty() {
             return Err(JoinError::Unreachable(errors));
@@ -255,7 +257,7 @@ impl<T: Transport> Joiner<T> {
         }
     }
 
-    /// Dials bootstrap nodes: `at_once` in parallel, and another one after each failure and each [`GRACE`] without an
+    /// Dials bootstrap nodes: `at_once` in parallel, and another one after each failure and each [`MAX_GRACE_PERIOD`] without an
     /// answer. After the first answer, or with `has_contacts`, the others have limited time. Returns the contacts, and
     /// the number of peers tried.
     async fn dial(
@@ -271,7 +273,7 @@ impl<T: Transport> Joiner<T> {
         let mut attempts: FuturesUnordered<_> = peers[..tried].iter().map(identify).collect();
         let (mut contacts, mut waiting) = (Vec::new(), !has_contacts);
         let began = tokio::time::Instant::now();
-        let grace = tokio::time::sleep(GRACE);
+        let grace = tokio::time::sleep(MAX_GRACE_PERIOD);
         tokio::pin!(grace);
         loop {
             let found = tokio::select! {
@@ -280,7 +282,7 @@ impl<T: Transport> Joiner<T> {
                     Some(next) if waiting => {
                         tried += 1;
                         attempts.push(identify(next));
-                        grace.as_mut().reset(tokio::time::Instant::now() + GRACE);
+                        grace.as_mut().reset(tokio::time::Instant::now() + MAX_GRACE_PERIOD);
                         continue;
                     }
                     _ if waiting => attempts.next().await,
@@ -299,7 +301,8 @@ impl<T: Transport> Joiner<T> {
                 Some(Ok(contact)) => {
                     contacts.push(contact);
                     if std::mem::take(&mut waiting) {
-                        let longer = (began.elapsed() * GRACE_PER_ANSWER).clamp(LEAST_GRACE, GRACE);
+                        let longer =
+                            (began.elapsed() * GRACE_FACTOR).clamp(MIN_GRACE_PERIOD, MAX_GRACE_PERIOD);
                         grace.as_mut().reset(tokio::time::Instant::now() + longer);
                     }
                 }
@@ -310,19 +313,19 @@ impl<T: Transport> Joiner<T> {
 }
 
 /// Waits for a change of network; forever if changes are not watched.
-pub(crate) async fn moved(moves: &mut Option<watch::Receiver<u64>>) {
-    if let Some(watched) = moves
+pub(crate) async fn moved(network_changes: &mut Option<watch::Receiver<u64>>) {
+    if let Some(watched) = network_changes
         && watched.changed().await.is_err()
     {
-        *moves = None;
+        *network_changes = None;
     }
-    if moves.is_none() {
+    if network_changes.is_none() {
         std::future::pending::<()>().await;
     }
 }
 
 /// Waits for a reservation at a relay that this node has none at now. Without it, a node is unreachable for up to
-/// [`LONGEST_PAUSE`] after an outage, as it publishes its new relays only once it has joined.
+/// [`MAX_RETRY_DELAY`] after an outage, as it publishes its new relays only once it has joined.
 fn new_relay<A: Clone + PartialEq>(
     reachability: Option<watch::Receiver<Reachability<A>>>,
 ) -> impl Future<Output = ()> {

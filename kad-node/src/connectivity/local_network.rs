@@ -13,7 +13,7 @@ use crate::connectivity::interfaces::Interfaces;
 #[cfg(feature = "mdns")]
 use crate::connectivity::mdns::{Announcement, Discovery, Host};
 #[cfg(feature = "port-mapping")]
-use crate::connectivity::port_mapping::{PortMapping, Wanted};
+use crate::connectivity::port_mapping::{LocalPort, PortMapping};
 use crate::connectivity::role::Role;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
@@ -36,12 +36,12 @@ pub enum Mdns {
 
 impl Mdns {
     /// Whether to listen. A network on one machine, as in tests, must not connect to others by accident.
-    fn is_wanted(self, asked: &[SocketAddr], peers: &[Peer]) -> bool {
+    fn is_wanted(self, listen: &[SocketAddr], peers: &[Peer]) -> bool {
         let loopback = |peer: &Peer| match peer.host.parse::<IpAddr>() {
             Ok(ip) => ip.is_loopback(),
             Err(_) => peer.host == "localhost",
         };
-        let here = asked.iter().all(|address| address.ip().is_loopback())
+        let here = listen.iter().all(|address| address.ip().is_loopback())
             || !peers.is_empty() && peers.iter().all(loopback);
         match self {
             Self::Off => false,
@@ -53,9 +53,9 @@ impl Mdns {
 
 /// A change in the local network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum LocalEvent {
     /// The addresses of the machine, at the start and after each move.
-    Moved(Vec<IpAddr>),
+    NetworkChanged(Vec<IpAddr>),
     /// The external address that the router maps to this node.
     Mapped(Option<SocketAddr>),
 }
@@ -69,7 +69,7 @@ pub(crate) struct Setting {
     pub(crate) id: NodeId,
     pub(crate) network: NetworkId,
     /// The configured listening addresses; none for a socket of the application, which uses no interface.
-    pub(crate) asked: Vec<SocketAddr>,
+    pub(crate) listen: Vec<SocketAddr>,
     /// The actual listening addresses.
     pub(crate) bound: Vec<SocketAddr>,
     pub(crate) scope: Scope,
@@ -77,18 +77,18 @@ pub(crate) struct Setting {
     pub(crate) port_mapping: bool,
     pub(crate) mdns: Mdns,
     /// Is called for each change.
-    pub(crate) notify: Box<dyn Fn(News) + Send + Sync>,
+    pub(crate) notify: Box<dyn Fn(LocalEvent) + Send + Sync>,
 }
 
 impl Setting {
     /// Whether the node listens only on loopback, and so does not use the local network.
     fn is_loopback(&self) -> bool {
-        self.asked.iter().all(|address| address.ip().is_loopback())
+        self.listen.iter().all(|address| address.ip().is_loopback())
     }
 
     /// Whether to listen for nodes over mDNS.
-    pub(crate) fn hears(&self) -> bool {
-        cfg!(feature = "mdns") && self.mdns.is_wanted(&self.asked, &self.peers)
+    pub(crate) fn uses_mdns(&self) -> bool {
+        cfg!(feature = "mdns") && self.mdns.is_wanted(&self.listen, &self.peers)
     }
 }
 
@@ -111,13 +111,13 @@ impl LocalNetwork {
         table_state: watch::Receiver<TableState>,
         role: watch::Receiver<Role>,
     ) -> Self {
-        let interfaces = (!setting.is_loopback()).then(|| Interfaces::watch(&setting.asked));
+        let interfaces = (!setting.is_loopback()).then(|| Interfaces::watch(&setting.listen));
         #[cfg(feature = "mdns")]
-        let discovery = setting.hears().then(|| {
+        let discovery = setting.uses_mdns().then(|| {
             let announcement = Announcement {
                 id: setting.id,
                 network: setting.network,
-                asked: setting.asked.clone(),
+                listen: setting.listen.clone(),
                 bound: setting.bound.clone(),
                 is_server: *role.borrow() == Role::Server,
                 announces: setting.mdns != Mdns::Hear,
@@ -134,8 +134,8 @@ impl LocalNetwork {
         #[cfg(feature = "port-mapping")]
         let mapping = match &interfaces {
             Some(interfaces) if setting.port_mapping => {
-                let wanted = Wanted::of(&setting.asked, &setting.bound, setting.scope);
-                wanted.map(|wanted| PortMapping::start(wanted, interfaces.moves()))
+                let wanted = LocalPort::of(&setting.listen, &setting.bound, setting.scope);
+                wanted.map(|wanted| PortMapping::start(wanted, interfaces.network_changes()))
             }
             _ => None,
         };
@@ -144,8 +144,8 @@ impl LocalNetwork {
         #[cfg(not(feature = "port-mapping"))]
         let mapped = None;
         let reporter = interfaces.as_ref().map(|interfaces| {
-            let (addresses, moves) = (interfaces.addresses(), interfaces.moves());
-            tokio::spawn(report(addresses, moves, mapped, setting.notify))
+            let (addresses, network_changes) = (interfaces.addresses(), interfaces.network_changes());
+            tokio::spawn(report(addresses, network_changes, mapped, setting.notify))
         });
         Self {
             interfaces,
@@ -158,12 +158,12 @@ impl LocalNetwork {
     }
 
     /// Counts moves of the machine to another network; `None` if they are not detected.
-    pub(crate) fn moves(&self) -> Option<watch::Receiver<u64>> {
-        self.interfaces.as_ref().map(Interfaces::moves)
+    pub(crate) fn network_changes(&self) -> Option<watch::Receiver<u64>> {
+        self.interfaces.as_ref().map(Interfaces::network_changes)
     }
 
     /// Returns the addresses that mDNS has found for a node; none if mDNS is off.
-    pub(crate) fn neighbour_addresses(&self) -> NeighbourAddresses {
+    pub(crate) fn mdns_addresses(&self) -> NeighbourAddresses {
         #[cfg(feature = "mdns")]
         if let Some(discovery) = &self.discovery {
             return Box::new(discovery.addresses());
@@ -195,14 +195,14 @@ impl LocalNetwork {
 /// Reports changes as they occur.
 async fn report(
     mut addresses: watch::Receiver<Vec<IpAddr>>,
-    mut moves: watch::Receiver<u64>,
+    mut network_changes: watch::Receiver<u64>,
     mut mapped: Option<watch::Receiver<Option<SocketAddr>>>,
-    notify: Box<dyn Fn(News) + Send + Sync>,
+    notify: Box<dyn Fn(LocalEvent) + Send + Sync>,
 ) {
     if addresses.changed().await.is_err() {
         return;
     }
-    notify(News::Moved(addresses.borrow_and_update().clone()));
+    notify(LocalEvent::NetworkChanged(addresses.borrow_and_update().clone()));
     loop {
         let mapping = async {
             match &mut mapped {
@@ -211,12 +211,12 @@ async fn report(
             }
         };
         tokio::select! {
-            moved = moves.changed() => match moved {
-                Ok(()) => notify(News::Moved(addresses.borrow().clone())),
+            moved = network_changes.changed() => match moved {
+                Ok(()) => notify(LocalEvent::NetworkChanged(addresses.borrow().clone())),
                 Err(_) => return,
             },
             changed = mapping => match (changed, &mapped) {
-                (true, Some(now)) => notify(News::Mapped(*now.borrow())),
+                (true, Some(now)) => notify(LocalEvent::Mapped(*now.borrow())),
                 _ => mapped = None,
             },
         }
@@ -239,7 +239,7 @@ mod tests {
     fn a_network_on_one_machine_is_announced_only_with_mdns_always() {
         let here = addresses(&["127.0.0.1:0", "[::1]:0"]);
         let everywhere = addresses(&["0.0.0.0:0"]);
-        for (asked, begins, wanted) in [
+        for (listen, begins, wanted) in [
             (&here, peers(&[]), false),
             (&here, peers(&["192.168.1.7:4001"]), false),
             (&everywhere, peers(&[]), true),
@@ -248,41 +248,41 @@ mod tests {
             (&everywhere, peers(&["example.org:4001"]), true),
         ] {
             assert_eq!(
-                Mdns::Auto.is_wanted(asked, &begins),
+                Mdns::Auto.is_wanted(listen, &begins),
                 wanted,
-                "{asked:?} {begins:?}"
+                "{listen:?} {begins:?}"
             );
             assert_eq!(
-                Mdns::Hear.is_wanted(asked, &begins),
+                Mdns::Hear.is_wanted(listen, &begins),
                 wanted,
-                "{asked:?} {begins:?}"
+                "{listen:?} {begins:?}"
             );
-            assert!(Mdns::Always.is_wanted(asked, &begins) && !Mdns::Off.is_wanted(asked, &begins));
+            assert!(Mdns::Always.is_wanted(listen, &begins) && !Mdns::Off.is_wanted(listen, &begins));
         }
     }
 
     #[tokio::test]
     async fn moves_and_mappings_are_reported_and_bridges_are_not() {
         let (address, addresses) = watch::channel(Vec::new());
-        let (moved, moves) = watch::channel(0);
+        let (moved, network_changes) = watch::channel(0);
         let (map, mapped) = watch::channel(None);
         let (reported, mut reports) = tokio::sync::mpsc::channel(8);
         tokio::spawn(report(
             addresses,
-            moves,
+            network_changes,
             Some(mapped),
             Box::new(move |news| reported.try_send(news).unwrap()),
         ));
         let home: Vec<IpAddr> = vec!["192.168.1.7".parse().unwrap()];
         let office: Vec<IpAddr> = vec!["10.1.2.3".parse().unwrap()];
         address.send_replace(home.clone());
-        assert_eq!(reports.recv().await, Some(News::Moved(home)));
+        assert_eq!(reports.recv().await, Some(LocalEvent::NetworkChanged(home)));
         // A new bridge changes the addresses, but is no move.
         address.send_replace(office.clone());
         let external = Some("8.8.8.8:4001".parse().unwrap());
         map.send_replace(external);
-        assert_eq!(reports.recv().await, Some(News::Mapped(external)));
+        assert_eq!(reports.recv().await, Some(LocalEvent::Mapped(external)));
         moved.send_replace(1);
-        assert_eq!(reports.recv().await, Some(News::Moved(office)));
+        assert_eq!(reports.recv().await, Some(LocalEvent::NetworkChanged(office)));
     }
 }

@@ -24,9 +24,9 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::dial::Host;
-pub(crate) use self::neighbours::{Neighbour, Neighbours};
+pub(crate) use self::neighbours::{LocalPeer, LocalPeers};
 pub(crate) use self::service::Announcement;
-use self::service::{Heard, Mdns};
+use self::service::{Daemon, MdnsEvent};
 use crate::connectivity::role::Role;
 use crate::engine::membership::TableState;
 
@@ -34,21 +34,21 @@ use crate::engine::membership::TableState;
 const PORT: u16 = 5353;
 
 /// The pause before the next attempt after mDNS could not be started.
-const PAUSE: Duration = Duration::from_secs(30);
+const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// Makes a contact of a neighbour; returns whether it answered with the announced id.
 pub(crate) trait Dial: Clone + Send + Sync + 'static {
-    fn dial(&self, neighbour: Neighbour) -> impl Future<Output = bool> + Send;
+    fn dial(&self, peer: LocalPeer) -> impl Future<Output = bool> + Send;
 }
 
-/// The known neighbours, shared with connections of applications.
-type Neighbourhood = Arc<Mutex<Neighbours>>;
+/// The known peers, shared with connections of applications.
+type SharedPeers = Arc<Mutex<LocalPeers>>;
 
 /// The task that runs mDNS.
 pub(crate) struct Discovery {
     task: JoinHandle<()>,
     end: oneshot::Sender<()>,
-    neighbourhood: Neighbourhood,
+    shared_peers: SharedPeers,
 }
 
 impl Discovery {
@@ -69,29 +69,29 @@ impl Discovery {
         table_state: watch::Receiver<TableState>,
         dial: impl Dial,
     ) -> Self {
-        let neighbours = Neighbours::new(announcement.id, announcement.is_loopback());
-        let neighbourhood = Arc::new(Mutex::new(neighbours));
+        let peers = LocalPeers::new(announcement.id, announcement.is_loopback());
+        let shared_peers = Arc::new(Mutex::new(peers));
         let (end, ended) = oneshot::channel();
         let task = Task {
             port,
             announcement,
-            neighbourhood: neighbourhood.clone(),
+            shared_peers: shared_peers.clone(),
             dial,
             began: tokio::time::Instant::now(),
         };
         Self {
             task: tokio::spawn(task.run(role, table_state, ended)),
             end,
-            neighbourhood,
+            shared_peers,
         }
     }
 
     /// Returns the addresses of a neighbour; none if it is unknown.
     pub(crate) fn addresses(&self) -> impl Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync + 'static {
-        let neighbourhood = self.neighbourhood.clone();
+        let shared_peers = self.shared_peers.clone();
         move |id| {
-            let neighbours = neighbourhood.lock().unwrap_or_else(PoisonError::into_inner);
-            neighbours.addresses(id)
+            let peers = shared_peers.lock().unwrap_or_else(PoisonError::into_inner);
+            peers.addresses(id)
         }
     }
 
@@ -106,7 +106,7 @@ impl Discovery {
 struct Task<M> {
     port: u16,
     announcement: Announcement,
-    neighbourhood: Neighbourhood,
+    shared_peers: SharedPeers,
     dial: M,
     began: tokio::time::Instant,
 }
@@ -120,7 +120,7 @@ impl<M: Dial> Task<M> {
     ) {
         self.announcement.is_server = *role.borrow_and_update() == Role::Server;
         loop {
-            match Mdns::start(&self.announcement, self.port) {
+            match Daemon::start(&self.announcement, self.port) {
                 Ok(mut mdns) => {
                     let ended = self
                         .listen(&mut mdns, &mut role, &mut table_state, &mut end)
@@ -134,7 +134,7 @@ impl<M: Dial> Task<M> {
             }
             tokio::select! {
                 _ = &mut end => return,
-                () = tokio::time::sleep(PAUSE) => {}
+                () = tokio::time::sleep(RESTART_DELAY) => {}
             }
         }
     }
@@ -142,18 +142,18 @@ impl<M: Dial> Task<M> {
     /// Runs until shutdown, which returns true, or until mDNS fails.
     async fn listen(
         &mut self,
-        mdns: &mut Mdns,
+        mdns: &mut Daemon,
         role: &mut watch::Receiver<Role>,
         table_state: &mut watch::Receiver<TableState>,
         end: &mut oneshot::Receiver<()>,
     ) -> bool {
         let mut dials = FuturesUnordered::new();
         loop {
-            while let Some(neighbour) = self.neighbours(|neighbours, now| neighbours.dial(now)) {
+            while let Some(peer) = self.peers(|peers, now| peers.dial(now)) {
                 let dial = self.dial.clone();
-                dials.push(async move { (neighbour.id, dial.dial(neighbour).await) });
+                dials.push(async move { (peer.id, dial.dial(peer).await) });
             }
-            let due = self.neighbours(|neighbours, now| neighbours.due().map(|due| due.since(now)));
+            let due = self.peers(|peers, now| peers.due().map(|due| due.since(now)));
             tokio::select! {
                 biased;
                 _ = &mut *end => return true,
@@ -166,34 +166,34 @@ impl<M: Dial> Task<M> {
                 }
                 Ok(()) = table_state.changed() => {
                     if *table_state.borrow_and_update() == TableState::Empty {
-                        self.neighbours(|neighbours, now| neighbours.start_over(now));
+                        self.peers(|peers, now| peers.redial_answered(now));
                     }
                 }
                 heard = mdns.next() => match heard {
-                    Some(Heard::Found(neighbour)) => {
-                        tracing::debug!(id = %neighbour.id, addresses = ?neighbour.addresses, "a node of the local network was announced");
-                        self.neighbours(|neighbours, now| neighbours.found(now, neighbour));
+                    Some(MdnsEvent::Discovered(peer)) => {
+                        tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
+                        self.peers(|peers, now| peers.discovered(now, peer));
                     }
-                    Some(Heard::Gone(id)) => self.neighbours(|neighbours, _| neighbours.gone(id)),
+                    Some(MdnsEvent::Expired(id)) => self.peers(|peers, _| peers.expired(id)),
                     None => return false,
                 },
-                () = tokio::time::sleep(due.unwrap_or(PAUSE)) => {}
+                () = tokio::time::sleep(due.unwrap_or(RESTART_DELAY)) => {}
             }
         }
     }
 
     fn ended(&self, id: NodeId, has_answered: bool) {
-        self.neighbours(|neighbours, now| neighbours.dialled_out(now, id, has_answered));
+        self.peers(|peers, now| peers.dial_finished(now, id, has_answered));
         match has_answered {
             true => tracing::info!(%id, "found a node in the local network"),
             false => tracing::debug!(%id, "a node of the local network does not answer"),
         }
     }
 
-    fn neighbours<T>(&self, with: impl FnOnce(&mut Neighbours, Instant) -> T) -> T {
+    fn peers<T>(&self, with: impl FnOnce(&mut LocalPeers, Instant) -> T) -> T {
         let now = Instant::ZERO + self.began.elapsed();
         // No code panics while it holds the lock.
-        let mut neighbours = (self.neighbourhood.lock()).unwrap_or_else(PoisonError::into_inner);
-        with(&mut neighbours, now)
+        let mut peers = (self.shared_peers.lock()).unwrap_or_else(PoisonError::into_inner);
+        with(&mut peers, now)
     }
 }

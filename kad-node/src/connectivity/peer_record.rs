@@ -34,7 +34,7 @@ const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
 /// The minimum interval between two writes. During a change of network the addresses change several times within
 /// seconds, and each write costs a STORE at every nearest node.
-pub(crate) const PAUSE: Duration = Duration::from_secs(10);
+pub(crate) const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a shutdown waits for the withdrawal of the record: some round trips.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,23 +43,23 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) keypair: Keypair,
     pub(crate) rules: Rules,
-    pub(crate) presence: watch::Receiver<Reachability<A>>,
+    pub(crate) reachability: watch::Receiver<Reachability<A>>,
     pub(crate) join: watch::Receiver<JoinState>,
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
     pub(crate) enough: usize,
-    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`PAUSE`] except in tests.
-    pub(crate) pause: Duration,
+    /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in tests.
+    pub(crate) min_interval: Duration,
 }
 
 /// Withdraws the peer record at shutdown, and returns whether it was published.
 #[derive(Debug, Clone)]
-pub(crate) struct Withdrawal {
+pub(crate) struct PublisherHandle {
     ask: mpsc::Sender<oneshot::Sender<()>>,
     published: watch::Receiver<bool>,
 }
 
-impl Withdrawal {
+impl PublisherHandle {
     /// Publishes a record without addresses if one with addresses was published. Waits for a second at most.
     pub(crate) async fn withdraw(&self) {
         let (done, withdrawn) = oneshot::channel();
@@ -84,11 +84,11 @@ struct Written<A> {
 
 impl<A: WireAddress> PeerRecordPublisher<A> {
     /// Starts the task, which stops with the node.
-    pub(crate) fn start(self) -> Withdrawal {
+    pub(crate) fn start(self) -> PublisherHandle {
         let (ask, asked) = mpsc::channel(1);
         let (publishes, published) = watch::channel(false);
         tokio::spawn(self.run(asked, publishes));
-        Withdrawal { ask, published }
+        PublisherHandle { ask, published }
     }
 
     async fn run(
@@ -97,10 +97,10 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
         publishes: watch::Sender<bool>,
     ) {
         let mut written: Option<Written<A>> = None;
-        let mut schedule = Schedule::new(self.pause);
+        let mut schedule = Schedule::new(self.min_interval);
         loop {
             let now = Instant::now();
-            let wanted = to_publish(&self.presence.borrow_and_update());
+            let wanted = to_publish(&self.reachability.borrow_and_update());
             let known = written.as_ref().map(|written| &written.peer_record);
             // Without addresses to publish, the last record is neither changed nor renewed: its addresses may be useful
             // until it expires, while an empty record means that the node has stopped.
@@ -110,8 +110,8 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             let writing = wanted.and_then(|wanted| Some((wanted, due?)));
             let ended = tokio::select! {
                 biased;
-                withdrawal = withdrawals.recv() => {
-                    if let Some(done) = withdrawal {
+                handle = withdrawals.recv() => {
+                    if let Some(done) = handle {
                         if known.is_some_and(|known| !known.is_nowhere()) {
                             let _ = self.write(PeerRecord::default(), &mut written).await;
                         }
@@ -120,7 +120,7 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
                     }
                     true
                 }
-                changed = self.presence.changed() => changed.is_err(),
+                changed = self.reachability.changed() => changed.is_err(),
                 changed = self.join.changed() => {
                     schedule.reset_failures();
                     changed.is_err()
@@ -243,8 +243,8 @@ enum NotWritten {
 }
 
 /// The record to publish, if any.
-fn to_publish<A: WireAddress>(presence: &Reachability<A>) -> Option<PeerRecord<A>> {
-    let peer_record = &presence.peer_record;
+fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerRecord<A>> {
+    let peer_record = &reachability.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
     let is_redundant = peer_record.is_server
         && !peer_record

@@ -26,39 +26,39 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use self::route::{Granted, is_behind_nat};
-use self::router::{HomeRouter, Router};
+use self::router::{DefaultRouter, Router};
 use self::schedule::{LIFETIME, Schedule};
 
 /// Timeout for removing the mapping at shutdown.
-const FAREWELL: Duration = Duration::from_secs(2);
+const UNMAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A port to be mapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct LocalPort {
     port: NonZeroU16,
     /// The address that the node listens at, if it is a single one.
-    listens: Option<Ipv4Addr>,
+    listen_ip: Option<Ipv4Addr>,
 }
 
-impl Wanted {
-    /// The port to map for a node that was configured to listen at `asked` and got `bound`. `None` unless it has an
+impl LocalPort {
+    /// The port to map for a node that was configured to listen at `listen` and got `bound`. `None` unless it has an
     /// IPv4 address behind a NAT and its network spans the internet: in a private network no peer would come that way.
-    pub(crate) fn of(asked: &[SocketAddr], bound: &[SocketAddr], scope: Scope) -> Option<Self> {
+    pub(crate) fn of(listen: &[SocketAddr], bound: &[SocketAddr], scope: Scope) -> Option<Self> {
         if scope != Scope::Global {
             return None;
         }
-        let ip = asked.iter().find_map(|address| match address.ip() {
+        let ip = listen.iter().find_map(|address| match address.ip() {
             IpAddr::V4(ip) => Some(ip),
             IpAddr::V6(_) => None,
         })?;
         let port = bound.iter().find(|address| address.is_ipv4())?.port();
-        let listens = (!ip.is_unspecified()).then_some(ip);
-        if listens.is_some_and(|ip| !is_behind_nat(ip)) {
+        let listen_ip = (!ip.is_unspecified()).then_some(ip);
+        if listen_ip.is_some_and(|ip| !is_behind_nat(ip)) {
             return None;
         }
         Some(Self {
             port: NonZeroU16::new(port)?,
-            listens,
+            listen_ip,
         })
     }
 }
@@ -73,8 +73,8 @@ pub(crate) struct PortMapping {
 
 impl PortMapping {
     /// Uses the router of the default route, and starts over whenever `network` changes.
-    pub(crate) fn start(wanted: Wanted, network: watch::Receiver<u64>) -> Self {
-        Self::with(HomeRouter::new(wanted.listens), wanted.port, network)
+    pub(crate) fn start(wanted: LocalPort, network: watch::Receiver<u64>) -> Self {
+        Self::with(DefaultRouter::new(wanted.listen_ip), wanted.port, network)
     }
 
     fn with(router: impl Router, port: NonZeroU16, network: watch::Receiver<u64>) -> Self {
@@ -98,7 +98,7 @@ impl PortMapping {
         let Self { mut task, end, .. } = self;
         // If the task has ended, there is no mapping.
         let _ = end.send(());
-        if tokio::time::timeout(FAREWELL, &mut task).await.is_err() {
+        if tokio::time::timeout(UNMAP_TIMEOUT, &mut task).await.is_err() {
             task.abort();
         }
     }
@@ -122,11 +122,11 @@ impl<R: Router> Mapper<R> {
                 biased;
                 _ = &mut end => break,
                 Ok(()) = network.changed() => {
-                    if self.router.moved().await {
+                    if self.router.network_changed().await {
                         schedule.renew_now(clock());
                     } else {
                         self.clear();
-                        schedule.start_over(clock());
+                        schedule.reset(clock());
                     }
                     continue;
                 }
@@ -138,7 +138,7 @@ impl<R: Router> Mapper<R> {
                 Ok(granted) => {
                     schedule.granted(clock(), granted.lifetime);
                     if self.tx.send_replace(Some(granted.external)) != Some(granted.external) {
-                        tracing::info!(external = %granted.external, by = granted.by, "the router forwards a port");
+                        tracing::info!(external = %granted.external, protocol = granted.protocol, "the router forwards a port");
                     }
                     logged = None;
                 }
@@ -167,13 +167,13 @@ impl<R: Router> Mapper<R> {
         self.router.unmap().await;
         Err(format!(
             "{}: the external address of the router is {}, so it is behind another NAT",
-            granted.by,
+            granted.protocol,
             granted.external.ip()
         ))
     }
 
     fn clear(&mut self) {
-        self.router.forget();
+        self.router.discard();
         if self.tx.send_replace(None).is_some() {
             tracing::info!("the router no longer forwards the port");
         }

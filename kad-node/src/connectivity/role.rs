@@ -37,7 +37,7 @@ impl Reachability<QuicAddress> {
 
     /// Follows the QUIC transport, until it is closed.
     pub(crate) fn follow(mut network_report: watch::Receiver<NetworkReport>) -> watch::Receiver<Self> {
-        let (sender, presence) = watch::channel(Self::of(&network_report.borrow_and_update()));
+        let (sender, reachability) = watch::channel(Self::of(&network_report.borrow_and_update()));
         tokio::spawn(async move {
             while network_report.changed().await.is_ok() {
                 let now = Self::of(&network_report.borrow_and_update());
@@ -48,22 +48,25 @@ impl Reachability<QuicAddress> {
                 });
             }
         });
-        presence
+        reachability
     }
 }
 
 /// The initial role. With a transport without detection, all nodes are reachable.
-pub(crate) fn first_role<A>(choice: RoleChoice, presence: Option<&watch::Receiver<Reachability<A>>>) -> Role {
-    match (choice, presence) {
+pub(crate) fn initial_role<A>(
+    choice: RoleChoice,
+    reachability: Option<&watch::Receiver<Reachability<A>>>,
+) -> Role {
+    match (choice, reachability) {
         (RoleChoice::Client, _) => Role::Client,
         (RoleChoice::Server, _) | (RoleChoice::Auto, None) => Role::Server,
-        (RoleChoice::Auto, Some(presence)) => presence.borrow().role,
+        (RoleChoice::Auto, Some(reachability)) => reachability.borrow().role,
     }
 }
 
 /// Passes changes of role from the transport to the driver.
 pub(crate) struct RoleUpdater<A> {
-    pub(crate) presence: watch::Receiver<Reachability<A>>,
+    pub(crate) reachability: watch::Receiver<Reachability<A>>,
     pub(crate) engine: WeakDriverHandle<A>,
     pub(crate) role: watch::Sender<Role>,
 }
@@ -72,15 +75,15 @@ impl<A: WireAddress> RoleUpdater<A> {
     /// Runs until the node stops, or its transport.
     pub(crate) async fn run(mut self) {
         loop {
-            let now = self.presence.borrow_and_update().clone();
+            let now = self.reachability.borrow_and_update().clone();
             if now.role != *self.role.borrow() {
-                if self.engine.take_role(now.role).await.is_err() {
+                if self.engine.set_role(now.role).await.is_err() {
                     return;
                 }
                 tracing::info!(role = ?now.role, "{}", why(&now));
                 self.role.send_replace(now.role);
             }
-            if self.presence.changed().await.is_err() {
+            if self.reachability.changed().await.is_err() {
                 return;
             }
         }
@@ -88,11 +91,11 @@ impl<A: WireAddress> RoleUpdater<A> {
 }
 
 /// The reason for the current role, for the log.
-fn why<A>(presence: &Reachability<A>) -> String {
-    let reached = presence.peer_record.candidates.iter();
+fn why<A>(reachability: &Reachability<A>) -> String {
+    let reached = reachability.peer_record.candidates.iter();
     let reached = reached.filter(|candidate| candidate.kind == CandidateKind::Verified);
     let reached: Vec<SocketAddr> = reached.map(|candidate| candidate.address).collect();
-    match (presence.role, reached.as_slice()) {
+    match (reachability.role, reached.as_slice()) {
         (Role::Server, []) => {
             "switched to server mode: it is presumed reachable, as the first node or in a private network"
                 .into()
@@ -119,25 +122,25 @@ mod tests {
     #[test]
     fn the_operators_choice_overrides_the_transport() {
         let peer_record = PeerRecord::<SocketAddr>::default();
-        let (sender, presence) = watch::channel(Reachability {
+        let (sender, reachability) = watch::channel(Reachability {
             role: Role::Client,
             probe_progress: ProbeProgress::Unclear,
             peer_record,
         });
-        let first = |choice| first_role(choice, Some(&presence));
+        let first = |choice| initial_role(choice, Some(&reachability));
         assert_eq!(first(RoleChoice::Auto), Role::Client);
         assert_eq!(first(RoleChoice::Server), Role::Server);
-        sender.send_modify(|presence| presence.role = Role::Server);
+        sender.send_modify(|reachability| reachability.role = Role::Server);
         assert_eq!(first(RoleChoice::Auto), Role::Server);
         assert_eq!(first(RoleChoice::Client), Role::Client);
-        assert_eq!(first_role::<SocketAddr>(RoleChoice::Auto, None), Role::Server);
+        assert_eq!(initial_role::<SocketAddr>(RoleChoice::Auto, None), Role::Server);
     }
 
     #[test]
     fn the_log_gives_the_reason_for_a_role() {
         let address = "192.0.2.7:4000".parse().unwrap();
         let kind = CandidateKind::Verified;
-        let mut presence = Reachability {
+        let mut reachability = Reachability {
             role: Role::Server,
             probe_progress: ProbeProgress::Heard,
             peer_record: PeerRecord::<SocketAddr> {
@@ -145,8 +148,8 @@ mod tests {
                 ..PeerRecord::default()
             },
         };
-        assert!(why(&presence).ends_with("have reached it at 192.0.2.7:4000"));
-        presence.role = Role::Client;
-        assert!(why(&presence).starts_with("switched to client mode"));
+        assert!(why(&reachability).ends_with("have reached it at 192.0.2.7:4000"));
+        reachability.role = Role::Client;
+        assert!(why(&reachability).starts_with("switched to client mode"));
     }
 }

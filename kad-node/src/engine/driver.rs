@@ -28,7 +28,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::clock::{Clock, unix_now};
-use crate::engine::membership::{Remembered, TableState};
+use crate::engine::membership::{RecentContacts, TableState};
 use crate::storage::Storage;
 use crate::storage::policy::Policy;
 
@@ -37,14 +37,14 @@ const MAX_COMPLETIONS: usize = 1024;
 /// Requests of peers that wait for the driver. The transport holds back further ones, up to its own limit.
 const MAX_INBOUND: usize = 256;
 /// Contacts that are dialled at their former addresses at once. Further moves are accepted unchecked.
-const MAX_CHECKS: usize = 16;
+const MAX_ADDRESS_CHECKS: usize = 16;
 /// Inputs of one kind that are handled in one turn, so that no kind starves the others.
-const BATCH: usize = 64;
+const BATCH_SIZE: usize = 64;
 
 /// If the timer fires this much too late, the process was suspended or waited for a processor.
-const STALL: Duration = Duration::from_millis(50);
+const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// After such a delay, timeouts are postponed by this, as answers may have arrived that are still being decoded.
-const CATCH_UP: Duration = Duration::from_millis(50);
+const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
 /// Where the event that ends a query goes.
 pub(crate) type Answer<A> = oneshot::Sender<Event<A>>;
@@ -128,7 +128,7 @@ pub(crate) struct Incoming<A, R> {
 }
 
 /// The parts of a driver.
-pub(crate) struct Parts<T: Transport> {
+pub(crate) struct DriverParts<T: Transport> {
     pub(crate) machine: Kademlia<T::Address>,
     pub(crate) clock: Clock,
     pub(crate) transport: Arc<T>,
@@ -137,12 +137,12 @@ pub(crate) struct Parts<T: Transport> {
     pub(crate) policy: Arc<Policy>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
-    pub(crate) orders: mpsc::Receiver<DriverCommand<T::Address>>,
+    pub(crate) commands: mpsc::Receiver<DriverCommand<T::Address>>,
     pub(crate) events: broadcast::Sender<Event<T::Address>>,
     /// Whether the node has contacts, and has joined.
     pub(crate) table_state: watch::Sender<TableState>,
     /// Contacts to join through when all others are lost.
-    pub(crate) remembered: Remembered<T::Address>,
+    pub(crate) recent_contacts: RecentContacts<T::Address>,
     /// Signs renewals of the node's own records.
     pub(crate) keypair: Keypair,
     /// Counts the bytes that comparisons and the resulting fetches took.
@@ -151,7 +151,7 @@ pub(crate) struct Parts<T: Transport> {
 
 /// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last [`Node`](crate::Node) is dropped.
 pub(crate) struct Driver<T: Transport> {
-    parts: Parts<T>,
+    parts: DriverParts<T>,
     outbox: Outbox<T::Address>,
     /// When the state machine wants its next timeout.
     deadline: Instant,
@@ -163,17 +163,17 @@ pub(crate) struct Driver<T: Transport> {
     replies: HashMap<ReplyId, Requester<T::Address, T::Reply>>,
     next_reply: u64,
     /// Limits how many contacts are dialled at their former addresses.
-    checks: Arc<Semaphore>,
+    address_checks: Arc<Semaphore>,
     /// Limits the reads of provider pages, each of which verifies up to 64 signatures. Without it, one host that asks
     /// for pages delays other requests by up to 360 ms.
-    pages: Arc<Semaphore>,
+    page_reads: Arc<Semaphore>,
     /// When this node last dialled an address that a peer has for this node's id.
     own_id_dialled: Option<Instant>,
 }
 
 impl<T: Transport> Driver<T> {
     /// Runs until shutdown, and returns the state machine for its contacts.
-    pub(crate) async fn run(parts: Parts<T>) -> Kademlia<T::Address> {
+    pub(crate) async fn run(parts: DriverParts<T>) -> Kademlia<T::Address> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
         let accepting = tokio::spawn(accept(
@@ -191,13 +191,13 @@ impl<T: Transport> Driver<T> {
             requests: HashMap::new(),
             replies: HashMap::new(),
             next_reply: 0,
-            checks: Arc::new(Semaphore::new(MAX_CHECKS)),
-            pages: half_of_the_cores(),
+            address_checks: Arc::new(Semaphore::new(MAX_ADDRESS_CHECKS)),
+            page_reads: half_of_the_cores(),
             own_id_dialled: None,
         };
-        let mut orders = Vec::with_capacity(BATCH);
-        let mut done = Vec::with_capacity(BATCH);
-        let mut asked = Vec::with_capacity(BATCH);
+        let mut commands = Vec::with_capacity(BATCH_SIZE);
+        let mut done = Vec::with_capacity(BATCH_SIZE);
+        let mut asked = Vec::with_capacity(BATCH_SIZE);
         let timer = tokio::time::sleep_until(driver.deadline);
         tokio::pin!(timer);
         let mut running = true;
@@ -205,27 +205,27 @@ impl<T: Transport> Driver<T> {
         while running {
             tokio::select! {
                 biased;
-                _ = completed.recv_many(&mut done, BATCH) => {
+                _ = completed.recv_many(&mut done, BATCH_SIZE) => {
                     for completion in done.drain(..) {
                         driver.complete(completion);
                     }
                 }
                 () = &mut timer => {
                     // Postpone each timeout only once, or a busy machine would have no timeouts.
-                    if catching_up.is_none() && timer.deadline().elapsed() > STALL {
-                        catching_up = Some(tokio::time::Instant::now() + CATCH_UP);
+                    if catching_up.is_none() && timer.deadline().elapsed() > STALL_THRESHOLD {
+                        catching_up = Some(tokio::time::Instant::now() + CATCH_UP_DELAY);
                     } else {
                         catching_up = None;
                         driver.feed(Input::Timeout);
                     }
                 }
-                taken = driver.parts.orders.recv_many(&mut orders, BATCH) => {
+                taken = driver.parts.commands.recv_many(&mut commands, BATCH_SIZE) => {
                     running = taken > 0;
-                    for order in orders.drain(..) {
+                    for order in commands.drain(..) {
                         running &= driver.execute(order);
                     }
                 }
-                taken = incoming.recv_many(&mut asked, BATCH) => {
+                taken = incoming.recv_many(&mut asked, BATCH_SIZE) => {
                     running = taken > 0;
                     for Incoming { from, client_mode, request, reply } in asked.drain(..) {
                         driver.serve(from, client_mode, request, Requester::Peer(reply));

@@ -12,22 +12,22 @@ use crate::error::NodeError;
 
 /// How long a query waits for the first contact after the node has started: longer than the timeout of a bootstrap
 /// node.
-const FIRST_CONTACT_WITHIN: Duration = Duration::from_secs(10);
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends commands to the driver and waits for their outcome.
 pub(crate) struct DriverHandle<A> {
-    orders: mpsc::Sender<DriverCommand<A>>,
-    start: Option<Start>,
+    commands: mpsc::Sender<DriverCommand<A>>,
+    start: Option<Startup>,
 }
 
 /// The progress of a starting node.
 #[derive(Clone)]
-pub(crate) struct Start {
+pub(crate) struct Startup {
     pub(crate) table_state: watch::Receiver<TableState>,
     pub(crate) join: watch::Receiver<JoinState>,
 }
 
-impl Start {
+impl Startup {
     fn is_over(&self) -> bool {
         *self.table_state.borrow() > TableState::Empty || *self.join.borrow() != JoinState::Joining
     }
@@ -40,7 +40,7 @@ impl Start {
                 _ = self.join.wait_for(|state| *state != JoinState::Joining) => false,
             }
         };
-        let first = tokio::time::timeout(FIRST_CONTACT_WITHIN, first);
+        let first = tokio::time::timeout(FIRST_CONTACT_TIMEOUT, first);
         first.await.unwrap_or(false)
     }
 }
@@ -48,7 +48,7 @@ impl Start {
 impl<A> Clone for DriverHandle<A> {
     fn clone(&self) -> Self {
         Self {
-            orders: self.orders.clone(),
+            commands: self.commands.clone(),
             start: self.start.clone(),
         }
     }
@@ -56,7 +56,7 @@ impl<A> Clone for DriverHandle<A> {
 
 /// Cancels a query whose future is dropped.
 struct CancelOnDrop<'a, A> {
-    orders: &'a mpsc::Sender<DriverCommand<A>>,
+    commands: &'a mpsc::Sender<DriverCommand<A>>,
     is_running: bool,
 }
 
@@ -64,18 +64,21 @@ impl<A> Drop for CancelOnDrop<'_, A> {
     fn drop(&mut self) {
         if self.is_running {
             // If the channel is full, the query runs until it ends or another caller cancels.
-            let _ = self.orders.try_send(DriverCommand::Cancel);
+            let _ = self.commands.try_send(DriverCommand::Cancel);
         }
     }
 }
 
 impl<A: Clone> DriverHandle<A> {
-    pub(crate) fn new(orders: mpsc::Sender<DriverCommand<A>>) -> Self {
-        Self { orders, start: None }
+    pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>) -> Self {
+        Self {
+            commands,
+            start: None,
+        }
     }
 
     /// Makes queries of a starting node wait for the first contact.
-    pub(crate) fn with_start(self, start: Start) -> Self {
+    pub(crate) fn with_startup(self, start: Startup) -> Self {
         Self {
             start: Some(start),
             ..self
@@ -111,12 +114,12 @@ impl<A: Clone> DriverHandle<A> {
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
-        self.orders
+        self.commands
             .send(DriverCommand::Query { command, answer })
             .await
             .map_err(|_| NodeError::Stopped)?;
         let mut guard = CancelOnDrop {
-            orders: &self.orders,
+            commands: &self.commands,
             is_running: true,
         };
         let outcome = outcome.await;
@@ -131,18 +134,18 @@ impl<A: Clone> DriverHandle<A> {
 
     /// Waits until the driver has stopped, for whatever reason.
     pub(crate) async fn ended(&self) {
-        self.orders.closed().await;
+        self.commands.closed().await;
     }
 
     /// Returns a handle that does not keep the node alive.
     pub(crate) fn downgrade(&self) -> WeakDriverHandle<A> {
         WeakDriverHandle {
-            orders: self.orders.downgrade(),
+            commands: self.commands.downgrade(),
         }
     }
 
     pub(crate) async fn order(&self, order: DriverCommand<A>) -> Result<(), NodeError> {
-        self.orders.send(order).await.map_err(|_| NodeError::Stopped)
+        self.commands.send(order).await.map_err(|_| NodeError::Stopped)
     }
 }
 
@@ -154,20 +157,22 @@ fn outcome_of<A, T: Outcome<A>>(event: Option<Event<A>>) -> Result<(QueryId, T, 
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
 pub(crate) struct WeakDriverHandle<A> {
-    orders: mpsc::WeakSender<DriverCommand<A>>,
+    commands: mpsc::WeakSender<DriverCommand<A>>,
 }
 
 impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     fn upgrade(&self) -> Option<DriverHandle<A>> {
         Some(DriverHandle {
-            orders: self.orders.upgrade()?,
+            commands: self.commands.upgrade()?,
             start: None,
         })
     }
 
     /// Whether the node has stopped, or is about to.
     pub(crate) fn is_gone(&self) -> bool {
-        self.orders.upgrade().is_none_or(|orders| orders.is_closed())
+        self.commands
+            .upgrade()
+            .is_none_or(|commands| commands.is_closed())
     }
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel it at once: callers
@@ -202,7 +207,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
     }
 
     /// Switches the driver to server or client mode.
-    pub(crate) async fn take_role(&self, role: Role) -> Result<(), NodeError> {
+    pub(crate) async fn set_role(&self, role: Role) -> Result<(), NodeError> {
         let engine = self.upgrade().ok_or(NodeError::Stopped)?;
         let client_mode = role == Role::Client;
         engine.order(DriverCommand::Role { client_mode }).await

@@ -33,4 +33,4 @@ pub(crate) enum TableState {
 }
 
 /// The contacts that were added last, for joining again.
-pub(crate) type Remembered<A> = Arc<Mutex<VecDeque<Contact<A>>>>;
+pub(crate) type RecentContacts<A> = Arc<Mutex<VecDeque<Contact<A>>>>;

@@ -8,10 +8,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 /// No step takes so long, even on a busy machine: a peer record is out some ten seconds after its node has joined.
-const DEADLINE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn within<T>(step: impl Future<Output = T>) -> T {
-    timeout(DEADLINE, step).await.expect("it takes too long")
+async fn with_timeout<T>(step: impl Future<Output = T>) -> T {
+    timeout(TIMEOUT, step).await.expect("it takes too long")
 }
 
 async fn first() -> (Node, Peer) {
@@ -46,7 +46,7 @@ fn protocol(name: &str) -> Protocol {
 
 /// Waits until the peer has published its addresses.
 async fn connect(node: &Node, peer: &Node, name: &str) -> Connection {
-    within(async {
+    with_timeout(async {
         loop {
             match node.connect(peer.id(), protocol(name)).await {
                 Ok(connection) => return connection,
@@ -61,14 +61,14 @@ async fn connect(node: &Node, peer: &Node, name: &str) -> Connection {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
     let (first, peer) = first().await;
-    let (near, far) = (joined(&peer, true).await, joined(&peer, true).await);
-    let listener = far.listen(protocol("echo/1")).unwrap();
+    let (dialler, target) = (joined(&peer, true).await, joined(&peer, true).await);
+    let listener = target.listen(protocol("echo/1")).unwrap();
     let serving = tokio::spawn(async move {
         let connection = listener.accept().await.unwrap();
         let mut stream = connection.accept().await.unwrap();
-        let mut said = Vec::new();
-        stream.read_to_end(&mut said).await.unwrap();
-        stream.write_all(&said).await.unwrap();
+        let mut received = Vec::new();
+        stream.read_to_end(&mut received).await.unwrap();
+        stream.write_all(&received).await.unwrap();
         stream.shutdown().await.unwrap();
         let datagram = connection.read_datagram().await.unwrap();
         connection.send_datagram(&datagram).unwrap();
@@ -76,34 +76,37 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
         connection.closed().await;
         connection.peer()
     });
-    let connection = connect(&near, &far, "echo/1").await;
-    assert_eq!((connection.peer(), connection.is_dialled()), (far.id(), true));
+    let connection = connect(&dialler, &target, "echo/1").await;
+    assert_eq!((connection.peer(), connection.is_dialled()), (target.id(), true));
     let mut stream = connection.open().await.unwrap();
     stream.write_all(b"hello").await.unwrap();
     stream.shutdown().await.unwrap();
     let mut echo = String::new();
-    within(stream.read_to_string(&mut echo)).await.unwrap();
+    with_timeout(stream.read_to_string(&mut echo)).await.unwrap();
     assert_eq!(echo, "hello");
     connection.send_datagram(b"ping").unwrap();
-    assert_eq!(within(connection.read_datagram()).await.unwrap(), "ping");
+    assert_eq!(with_timeout(connection.read_datagram()).await.unwrap(), "ping");
     assert!(connection.path().borrow().kind.is_some());
     connection.close().await;
-    assert_eq!(within(serving).await.unwrap(), near.id());
+    assert_eq!(with_timeout(serving).await.unwrap(), dialler.id());
 
     // The listener is gone, the node is not.
-    let deaf = near.connect(far.id(), protocol("echo/1")).await.unwrap_err();
+    let refused = dialler
+        .connect(target.id(), protocol("echo/1"))
+        .await
+        .unwrap_err();
     assert!(
         matches!(
-            deaf,
+            refused,
             ConnectError::Transport(quic::ConnectError::NotListening { .. })
         ),
-        "{deaf}"
+        "{refused}"
     );
-    far.shutdown().await.unwrap();
+    target.shutdown().await.unwrap();
     let other = joined(&peer, true).await;
-    let stopped = other.connect(far.id(), protocol("echo/1")).await.unwrap_err();
+    let stopped = other.connect(target.id(), protocol("echo/1")).await.unwrap_err();
     assert!(matches!(stopped, ConnectError::Stopped { .. }), "{stopped}");
-    for node in [near, other, first] {
+    for node in [dialler, other, first] {
         node.shutdown().await.unwrap();
     }
 }
@@ -111,12 +114,12 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
     let (first, peer) = first().await;
-    let near = joined(&peer, true).await;
+    let dialler = joined(&peer, true).await;
     let listener = first.listen(protocol("door/1")).unwrap();
-    let connection = connect(&near, &first, "door/1").await;
-    let theirs = within(listener.accept()).await.unwrap();
+    let connection = connect(&dialler, &first, "door/1").await;
+    let theirs = with_timeout(listener.accept()).await.unwrap();
     drop(connection);
-    near.shutdown().await.unwrap();
+    dialler.shutdown().await.unwrap();
     // A lost path would be noticed after fifteen seconds.
     let ended = timeout(Duration::from_secs(10), theirs.closed()).await;
     assert_eq!(ended, Ok(quic::ConnectionError::ClosedByPeer));
@@ -126,9 +129,9 @@ async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
     let (first, peer) = first().await;
-    let near = joined(&peer, true).await;
+    let dialler = joined(&peer, true).await;
     let key = kad_node::identity::generate(0).unwrap();
-    let elsewhere = || async {
+    let start_target = || async {
         let node = Node::builder()
             .keypair(key.clone())
             .listen("127.0.0.1:0".parse().unwrap())
@@ -141,17 +144,17 @@ async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
         let listener = node.listen(protocol("door/1")).unwrap();
         (node, listener)
     };
-    let (far, _listener) = elsewhere().await;
-    drop(connect(&near, &far, "door/1").await);
-    let place = far.local().address.clone();
-    // Its power goes, so its peer record stays as it is; `near` has read that a moment ago.
-    assert!(far.silence());
-    let (far, _listener) = elsewhere().await;
-    assert_ne!(far.local().address, place);
+    let (target, _listener) = start_target().await;
+    drop(connect(&dialler, &target, "door/1").await);
+    let old_address = target.local().address.clone();
+    // Its power goes, so its peer record stays as it is; `dialler` has read that a moment ago.
+    assert!(target.silence());
+    let (target, _listener) = start_target().await;
+    assert_ne!(target.local().address, old_address);
     // Sooner than the peer record that was read would be forgotten anyway.
     let again = timeout(Duration::from_secs(45), async {
         loop {
-            match near.connect(far.id(), protocol("door/1")).await {
+            match dialler.connect(target.id(), protocol("door/1")).await {
                 Ok(connection) => return connection,
                 // Until the new peer record is out, the old one leads nowhere.
                 Err(ConnectError::Transport(_)) => tokio::task::yield_now().await,
@@ -161,8 +164,8 @@ async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
     })
     .await
     .expect("it takes too long");
-    assert_eq!(again.peer(), far.id());
-    for node in [near, far, first] {
+    assert_eq!(again.peer(), target.id());
+    for node in [dialler, target, first] {
         node.shutdown().await.unwrap();
     }
 }
@@ -172,8 +175,8 @@ async fn impossible_connections_are_explained_in_a_sentence() {
     let (first, peer) = first().await;
     let node = joined(&peer, true).await;
     let name = protocol("echo/1");
-    let nobody = kad_node::identity::generate(0).unwrap().node_id();
-    let error = node.connect(nobody, name.clone()).await.unwrap_err();
+    let unknown = kad_node::identity::generate(0).unwrap().node_id();
+    let error = node.connect(unknown, name.clone()).await.unwrap_err();
     assert!(matches!(error, ConnectError::NotFound { .. }), "{error}");
     assert!(error.to_string().contains("check the id"));
     let error = node.connect(node.id(), name.clone()).await.unwrap_err();

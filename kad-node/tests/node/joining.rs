@@ -58,7 +58,7 @@ async fn knows(node: &Node<SocketAddr>, id: NodeId) -> bool {
 
 /// How long a new client takes to join, and for a lookup. It writes nothing: virtual time does not wait for the threads
 /// of the stores.
-async fn time_of_a_client(network: &Network, n: u8) -> (Duration, Duration) {
+async fn measure_client(network: &Network, n: u8) -> (Duration, Duration) {
     let began = Instant::now();
     let client = node_at(network, n, n, RoleChoice::Client).await;
     client.joined().await.unwrap();
@@ -73,13 +73,13 @@ async fn time_of_a_client(network: &Network, n: u8) -> (Duration, Duration) {
 async fn a_node_that_shuts_down_cleanly_is_returned_by_no_peer_and_delays_none() {
     let network = network();
     let mut nodes = servers(&network, 6).await;
-    let before = time_of_a_client(&network, 20).await;
+    let before = measure_client(&network, 20).await;
     let stopped = nodes.pop().unwrap();
     stopped.shutdown().await.unwrap();
     for node in &nodes {
         assert!(!knows(node, stopped.id()).await);
     }
-    let after = time_of_a_client(&network, 21).await;
+    let after = measure_client(&network, 21).await;
     eprintln!("a client joins and works in {before:?}, and after a node has stopped in {after:?}");
     let slack = Duration::from_millis(50);
     assert!(after.0 < before.0 + slack && after.1 < before.1 + slack);
@@ -90,7 +90,7 @@ async fn a_node_that_was_killed_holds_up_no_client_that_joins() {
     let network = network();
     let nodes = servers(&network, 6).await;
     assert!(network.disconnect(address(6)));
-    let (joined, used) = time_of_a_client(&network, 20).await;
+    let (joined, used) = measure_client(&network, 20).await;
     eprintln!("a client joins in {joined:?}, and works in {used:?}");
     assert!(joined < Duration::from_millis(300), "{joined:?}");
     drop(nodes);
@@ -124,7 +124,7 @@ async fn two_halves_of_a_network_find_each_other_after_their_bootstrap_node_came
 }
 
 /// Asks until nodes answer: on a busy machine, virtual time may run ahead of the threads of their stores.
-async fn answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) -> T {
+async fn retry_until_answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) -> T {
     loop {
         match ask().await {
             Err(NodeError::Query(QueryError::Unanswered)) => {}
@@ -137,10 +137,10 @@ async fn answered<T>(ask: impl AsyncFn() -> Result<T, NodeError>) -> T {
 async fn queries_right_after_the_start_wait_for_the_first_contact() {
     let network = network();
     let nodes = servers(&network, 3).await;
-    let stored = answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
+    let stored = retry_until_answered(async || nodes[0].put("a value", PutOptions::default()).await).await;
     let client = node_at(&network, 20, 20, RoleChoice::Client).await;
     assert_eq!(client.join_state(), JoinState::Joining);
-    let found = answered(async || client.get(stored.key).await).await;
+    let found = retry_until_answered(async || client.get(stored.key).await).await;
     let found = found.expect("it was stored");
     assert_eq!(found.bytes[..], *b"a value");
     // Without peers, they fail once that is detected.

@@ -9,7 +9,7 @@ use kad_net::quic::QuicAddress;
 use kad_node::{Node, NodeAddresses, Role, RoleChoice};
 
 /// Long enough for a machine that is busy with other things.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn node(choice: RoleChoice, first: Option<&Node>) -> Node {
     let mut builder = Node::builder()
@@ -26,12 +26,12 @@ async fn node(choice: RoleChoice, first: Option<&Node>) -> Node {
 }
 
 /// Asks until what is found is as it should be.
-async fn finds(
+async fn wait_until_found(
     node: &Node,
     other: &Node,
     wanted: impl Fn(&NodeAddresses<QuicAddress>) -> bool,
 ) -> NodeAddresses<QuicAddress> {
-    let looking = async {
+    let polling = async {
         loop {
             let found = node.find_node(other.id()).await.unwrap();
             if let Some(found) = found.filter(&wanted) {
@@ -39,7 +39,7 @@ async fn finds(
             }
         }
     };
-    tokio::time::timeout(PATIENCE, looking)
+    tokio::time::timeout(TIMEOUT, polling)
         .await
         .expect("it is not found as it should be")
 }
@@ -51,12 +51,12 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
     let third = node(RoleChoice::Server, Some(&first)).await;
     // In a private network every node is assumed to be reachable.
     assert_eq!(*second.role().borrow(), Role::Server);
-    let served = finds(&third, &second, |found| found.contact.is_some()).await;
-    assert_eq!(served.peer_record, None);
+    let found_server = wait_until_found(&third, &second, |found| found.contact.is_some()).await;
+    assert_eq!(found_server.peer_record, None);
 
     let client = node(RoleChoice::Client, Some(&first)).await;
     assert!(client.is_client());
-    let found = finds(&third, &client, |found| {
+    let found = wait_until_found(&third, &client, |found| {
         found
             .peer_record
             .as_ref()
@@ -82,7 +82,7 @@ async fn a_client_is_found_with_its_relays_and_a_server_directly() {
 
     let other = client.clone();
     client.shutdown().await.unwrap();
-    finds(&first, &other, |found| {
+    wait_until_found(&first, &other, |found| {
         found
             .peer_record
             .as_ref()

@@ -17,20 +17,20 @@ use crate::engine::handle::WeakDriverHandle;
 use crate::peer::identify;
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one request in it on average.
-pub(super) const ASK_EVERY: Duration = Duration::from_secs(60);
+pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<T: Transport> Joiner<T> {
     /// Asks a bootstrap node with the probability above, and joins through it if it belongs to another partition.
-    pub(super) async fn look_for_partition(&self) {
+    pub(super) async fn check_for_partition(&self) {
         let Some(size) = self.engine.network_size().await else {
             return;
         };
-        let (Some(0), Some(which)) = (draw(size), draw(self.peers.len() as u64)) else {
+        let (Some(0), Some(which)) = (random_below(size), random_below(self.peers.len() as u64)) else {
             return;
         };
         let (peer, own) = (&self.peers[which as usize], self.transport.local().id);
         match identify(&*self.transport, peer, own).await {
-            Ok(contact) => merge_with(&self.engine, own, contact).await,
+            Ok(contact) => merge_partitions(&self.engine, own, contact).await,
             Err(why) => tracing::debug!(why, "a bootstrap node does not answer"),
         }
     }
@@ -38,7 +38,7 @@ impl<T: Transport> Joiner<T> {
 
 /// Joins again through a member if it knows unknown nodes near to this one. The request also makes the two known to
 /// each other.
-pub(crate) async fn merge_with<A: WireAddress>(
+pub(crate) async fn merge_partitions<A: WireAddress>(
     engine: &WeakDriverHandle<A>,
     own: NodeId,
     contact: Contact<A>,
@@ -61,7 +61,7 @@ pub(crate) async fn merge_with<A: WireAddress>(
 }
 
 /// A uniform random number below `bound`; `None` if `bound` is 0, or without entropy.
-pub(crate) fn draw(bound: u64) -> Option<u64> {
+pub(crate) fn random_below(bound: u64) -> Option<u64> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).ok()?;
     u64::from_be_bytes(bytes).checked_rem(bound)

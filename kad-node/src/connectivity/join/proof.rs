@@ -31,16 +31,16 @@ use crate::connectivity::role::{Reachability, Role};
 use crate::peer::identify_at;
 
 /// Bootstrap nodes that are contacted before the proof: helpers in two address groups.
-pub(super) const BEGIN_WITH: usize = 2;
+pub(super) const INITIAL_BOOTSTRAP_DIALS: usize = 2;
 
 /// Nodes that are contacted before the proof: three must report the same address, and one may not answer.
-const MET_BEFORE: usize = 4;
+const INITIAL_DIALS: usize = 4;
 
 /// Limit of the nodes contacted before the proof, if the first ones cannot help.
-const MAX_MET_BEFORE: usize = 8;
+const MAX_DIALS: usize = 8;
 
 /// The time without progress after which one more node is contacted: three round trips of a bad path.
-const ONE_MORE_AFTER: Duration = Duration::from_secs(1);
+const EXTRA_DIAL_DELAY: Duration = Duration::from_secs(1);
 
 /// Helpers that a proof needs, in two address groups.
 const HELPERS: usize = 2;
@@ -50,50 +50,50 @@ const PROBERS: usize = 3;
 
 /// How long a node waits for the proof before it joins without it. Three checks in sequence take about ten round trips,
 /// and a lost probe is awaited for four seconds. A node behind a NAT always waits this long, once.
-pub(crate) const PROOF_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout is multiplied by this while a helper is being asked, or after a first uncontacted node has reached the
 /// node.
-const LONGER: u32 = 4;
+const PROGRESS_FACTOR: u32 = 4;
 
 /// The proof that a node is reachable, which is awaited before it joins.
-pub(crate) struct Proof<A> {
-    pub(crate) presence: watch::Receiver<Reachability<A>>,
+pub(crate) struct ReachabilityCheck<A> {
+    pub(crate) reachability: watch::Receiver<Reachability<A>>,
     pub(crate) codec: Codec,
     /// The timeout without progress.
     pub(crate) within: Duration,
 }
 
-impl<A: WireAddress> Proof<A> {
+impl<A: WireAddress> ReachabilityCheck<A> {
     /// Contacts a few more nodes besides `dialled`, and waits until uncontacted nodes have reached this node. The
     /// `saved` contacts of the last run were not contacted yet.
-    pub(super) async fn find<T: Transport<Address = A>>(
+    pub(super) async fn run<T: Transport<Address = A>>(
         self,
         transport: &T,
         dialled: &[Contact<A>],
         saved: &[Contact<A>],
     ) {
         let within = self.within;
-        let found = self.find_untimed(transport, dialled, saved);
-        let outcome = match timeout(within * LONGER, found).await {
-            Ok(Found::Proven) => "other nodes have reached this one",
-            Ok(Found::TooFew) => "too few nodes are known for a proof that this one is reachable",
-            Ok(Found::Nothing) | Err(_) => "no proof in time that this node is reachable",
+        let found = self.run_untimed(transport, dialled, saved);
+        let outcome = match timeout(within * PROGRESS_FACTOR, found).await {
+            Ok(CheckResult::Proven) => "other nodes have reached this one",
+            Ok(CheckResult::TooFew) => "too few nodes are known for a proof that this one is reachable",
+            Ok(CheckResult::TimedOut) | Err(_) => "no proof in time that this node is reachable",
         };
         tracing::debug!(?within, "{outcome}; joining");
     }
 
-    async fn find_untimed<T: Transport<Address = A>>(
+    async fn run_untimed<T: Transport<Address = A>>(
         self,
         transport: &T,
         dialled: &[Contact<A>],
         saved: &[Contact<A>],
-    ) -> Found {
+    ) -> CheckResult {
         let own = transport.local().id;
         let mut dialled = dialled.to_vec();
         let mut known = Vec::new();
         // One answer is enough. The asked nodes count as contacted.
-        let askable: Vec<_> = dialled.iter().chain(saved).take(MET_BEFORE).cloned().collect();
+        let askable: Vec<_> = dialled.iter().chain(saved).take(INITIAL_DIALS).cloned().collect();
         for contact in askable {
             let answer = self.ask(transport, &contact).await;
             if dialled.iter().all(|one| one.id != contact.id) {
@@ -106,11 +106,11 @@ impl<A: WireAddress> Proof<A> {
         }
         known.extend(saved.iter().take(MAX_SEEDS).cloned());
         let others = others(own, &dialled, known);
-        let Some(more) = to_contact(dialled.len(), others.len()) else {
-            return Found::TooFew;
+        let Some(more) = dial_count(dialled.len(), others.len()) else {
+            return CheckResult::TooFew;
         };
         let spare = others.len().saturating_sub(PROBERS);
-        let candidates = spread(&dialled, others).into_iter().take(spare);
+        let candidates = by_diversity(&dialled, others).into_iter().take(spare);
         self.wait(transport, candidates, dialled.len(), more).await
     }
 
@@ -122,7 +122,7 @@ impl<A: WireAddress> Proof<A> {
         mut candidates: impl Iterator<Item = Contact<A>>,
         mut dialled: usize,
         more: usize,
-    ) -> Found {
+    ) -> CheckResult {
         let first = candidates.by_ref().take(more);
         let mut dials: FuturesUnordered<_> = first.map(|contact| dial(transport, contact)).collect();
         dialled += dials.len();
@@ -130,30 +130,30 @@ impl<A: WireAddress> Proof<A> {
         let (mut quiet_since, mut last, mut is_first_round) = (since, ProbeProgress::Unclear, true);
         loop {
             let (proven, probe_progress) = {
-                let presence = self.presence.borrow_and_update();
-                (is_proven(&presence), presence.probe_progress)
+                let reachability = self.reachability.borrow_and_update();
+                (is_proven(&reachability), reachability.probe_progress)
             };
             let now = Instant::now();
             if proven {
-                return Found::Proven;
+                return CheckResult::Proven;
             }
             let waits = matches!(
                 probe_progress,
                 ProbeProgress::TooFew | ProbeProgress::Asked | ProbeProgress::Heard
             );
             if !waits && now >= since + self.within {
-                return Found::Nothing;
+                return CheckResult::TimedOut;
             }
             if probe_progress != last {
                 (last, quiet_since) = (probe_progress, now);
             }
             let others_might = matches!(probe_progress, ProbeProgress::Unclear | ProbeProgress::TooFew);
-            let one_more = others_might && dials.is_empty() && dialled < MAX_MET_BEFORE;
+            let one_more = others_might && dials.is_empty() && dialled < MAX_DIALS;
             tokio::select! {
-                changed = self.presence.changed() => {
+                changed = self.reachability.changed() => {
                     // The transport was closed.
                     if changed.is_err() {
-                        return Found::Nothing;
+                        return CheckResult::TimedOut;
                     }
                 }
                 Some(has_answered) = dials.next(), if !dials.is_empty() => {
@@ -165,7 +165,7 @@ impl<A: WireAddress> Proof<A> {
                         (since, is_first_round) = (quiet_since, false);
                     }
                 }
-                () = sleep_until(quiet_since + ONE_MORE_AFTER), if one_more => {
+                () = sleep_until(quiet_since + EXTRA_DIAL_DELAY), if one_more => {
                     quiet_since = Instant::now();
                     dialled += 1;
                     dials.extend(candidates.next().map(|contact| dial(transport, contact)));
@@ -195,13 +195,13 @@ impl<A: WireAddress> Proof<A> {
 }
 
 /// Result of waiting for the proof.
-enum Found {
+enum CheckResult {
     /// Uncontacted nodes have reached this node.
     Proven,
     /// Too few nodes are known for a proof.
     TooFew,
     /// There was no progress in time.
-    Nothing,
+    TimedOut,
 }
 
 /// Contacts a node; returns whether it answered.
@@ -210,9 +210,9 @@ async fn dial<T: Transport>(transport: &T, contact: Contact<T::Address>) -> bool
 }
 
 /// Whether uncontacted nodes have reached this node.
-fn is_proven<A>(presence: &Reachability<A>) -> bool {
-    let mut candidates = presence.peer_record.candidates.iter();
-    presence.role == Role::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
+fn is_proven<A>(reachability: &Reachability<A>) -> bool {
+    let mut candidates = reachability.peer_record.candidates.iter();
+    reachability.role == Role::Server || candidates.any(|candidate| candidate.kind == CandidateKind::Verified)
 }
 
 /// The known contacts that were not contacted, without duplicates.
@@ -228,24 +228,24 @@ fn others<A>(own: NodeId, dialled: &[Contact<A>], known: Vec<Contact<A>>) -> Vec
 }
 
 /// How many more nodes to contact, so that enough uncontacted nodes are left; `None` if there are too few for a proof.
-fn to_contact(dialled: usize, others: usize) -> Option<usize> {
+fn dial_count(dialled: usize, others: usize) -> Option<usize> {
     let spare = others.checked_sub(PROBERS)?;
-    let more = MET_BEFORE.saturating_sub(dialled).min(spare);
+    let more = INITIAL_DIALS.saturating_sub(dialled).min(spare);
     (dialled + more >= HELPERS).then_some(more)
 }
 
 /// Sorts contacts in new address groups first, and then those with a new IP address. Omits further contacts with the
 /// same IP address.
-fn spread<A: WireAddress>(dialled: &[Contact<A>], others: Vec<Contact<A>>) -> Vec<Contact<A>> {
+fn by_diversity<A: WireAddress>(dialled: &[Contact<A>], others: Vec<Contact<A>>) -> Vec<Contact<A>> {
     let mut groups: Vec<u64> = dialled.iter().filter_map(group).collect();
     let mut hosts: Vec<IpAddr> = dialled.iter().filter_map(host).collect();
-    let (mut spread, mut in_known_groups) = (Vec::new(), Vec::new());
+    let (mut by_diversity, mut in_known_groups) = (Vec::new(), Vec::new());
     for contact in others {
         match group(&contact) {
             Some(group) if !groups.contains(&group) => {
                 groups.push(group);
                 hosts.extend(host(&contact));
-                spread.push(contact);
+                by_diversity.push(contact);
             }
             _ => in_known_groups.push(contact),
         }
@@ -254,12 +254,12 @@ fn spread<A: WireAddress>(dialled: &[Contact<A>], others: Vec<Contact<A>>) -> Ve
         match host(&contact) {
             Some(host) if !hosts.contains(&host) => {
                 hosts.push(host);
-                spread.push(contact);
+                by_diversity.push(contact);
             }
             _ => {}
         }
     }
-    spread
+    by_diversity
 }
 
 /// The address group of a contact; `None` for addresses without groups.

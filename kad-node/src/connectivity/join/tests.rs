@@ -10,22 +10,22 @@ use crate::engine::handle::DriverHandle;
 type Address = <MemoryTransport as Transport>::Address;
 
 /// A joiner whose queries the test answers. Uses virtual time.
-struct Bench {
-    orders: mpsc::Receiver<DriverCommand<Address>>,
-    _asker: DriverHandle<Address>,
+struct Fixture {
+    commands: mpsc::Receiver<DriverCommand<Address>>,
+    _engine: DriverHandle<Address>,
     table_state: watch::Sender<TableState>,
-    moves: watch::Sender<u64>,
+    network_changes: watch::Sender<u64>,
     reachability: watch::Sender<Reachability<Address>>,
     state: watch::Receiver<JoinState>,
     _network: Network,
 }
 
-fn bench(remembers_contact: bool, hears: bool) -> Bench {
+fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
     let network = Network::new(1, Conditions::default());
     let id = |n: u8| Keypair::from_secret(&[n; 32]).node_id();
     let transport = network.join(id(1), "10.0.0.1:4000".parse().unwrap());
     let contact = Contact::new(id(2), "10.0.0.2:4000".parse().unwrap());
-    let (order, orders) = mpsc::channel(8);
+    let (order, commands) = mpsc::channel(8);
     let engine = DriverHandle::new(order);
     let (table_state, table_states) = watch::channel(TableState::Empty);
     let reachability = watch::Sender::new(Reachability {
@@ -33,37 +33,37 @@ fn bench(remembers_contact: bool, hears: bool) -> Bench {
         probe_progress: Default::default(),
         peer_record: Default::default(),
     });
-    let (moves, moving) = watch::channel(0);
+    let (network_changes, moving) = watch::channel(0);
     let (sender, state) = watch::channel(JoinState::Joining);
-    let remembered = remembers_contact.then_some(contact);
+    let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
         transport: Arc::new(transport),
         engine: engine.downgrade(),
         peers: Vec::new(),
-        hears,
-        moves: Some(moving),
+        uses_mdns,
+        network_changes: Some(moving),
         reachability: Some(reachability.subscribe()),
-        remembered: Arc::new(std::sync::Mutex::new(remembered.into_iter().collect())),
+        recent_contacts: Arc::new(std::sync::Mutex::new(recent_contacts.into_iter().collect())),
         state: sender,
         proof: None,
-        is_lost: None,
+        bootstrap_failed: None,
     };
     tokio::spawn(joiner.run(table_states));
-    Bench {
-        orders,
-        _asker: engine,
+    Fixture {
+        commands,
+        _engine: engine,
         table_state,
-        moves,
+        network_changes,
         reachability,
         state,
         _network: network,
     }
 }
 
-impl Bench {
+impl Fixture {
     /// Waits for a bootstrap query, and answers it.
-    async fn joins(&mut self) {
-        match self.orders.recv().await.unwrap() {
+    async fn answer_bootstrap(&mut self) {
+        match self.commands.recv().await.unwrap() {
             DriverCommand::Query {
                 command: Command::Bootstrap { contacts },
                 answer,
@@ -81,7 +81,7 @@ impl Bench {
         }
     }
 
-    async fn is(&mut self, state: &JoinState) {
+    async fn wait_for_state(&mut self, state: &JoinState) {
         self.state.wait_for(|now| now == state).await.unwrap();
     }
 }
@@ -97,59 +97,59 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
     let (own, silent, other) = (join(1), join(2), join(3));
     network.part([silent.local().address]);
     let peers = [&silent, &other].map(|peer| Peer::from(peer.local().address));
-    let bench = bench(false, false);
+    let fixture = fixture(false, false);
     let joiner = Joiner {
         transport: Arc::new(own),
-        engine: bench._asker.downgrade(),
+        engine: fixture._engine.downgrade(),
         peers: Vec::new(),
-        hears: false,
-        moves: None,
+        uses_mdns: false,
+        network_changes: None,
         reachability: None,
-        remembered: Arc::default(),
+        recent_contacts: Arc::default(),
         state: watch::channel(JoinState::Joining).0,
         proof: None,
-        is_lost: None,
+        bootstrap_failed: None,
     };
     let began = Instant::now();
     let (contacts, tried) = joiner.dial(&peers, 1, false, &mut Vec::new()).await;
     let ids: Vec<_> = contacts.iter().map(|contact| contact.id).collect();
     assert_eq!((ids, tried), (vec![other.local().id], 2));
-    assert!(began.elapsed() < GRACE * 3, "{:?}", began.elapsed());
+    assert!(began.elapsed() < MAX_GRACE_PERIOD * 3, "{:?}", began.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_joins_again_after_a_move_and_after_the_loss_of_all_contacts() {
-    let mut bench = bench(true, false);
-    bench.joins().await;
-    bench.is(&JoinState::Joined).await;
-    bench.moves.send_replace(1);
-    bench.joins().await;
-    bench.is(&JoinState::Joined).await;
-    bench.table_state.send_replace(TableState::Empty);
-    bench.joins().await;
+    let mut fixture = fixture(true, false);
+    fixture.answer_bootstrap().await;
+    fixture.wait_for_state(&JoinState::Joined).await;
+    fixture.network_changes.send_replace(1);
+    fixture.answer_bootstrap().await;
+    fixture.wait_for_state(&JoinState::Joined).await;
+    fixture.table_state.send_replace(TableState::Empty);
+    fixture.answer_bootstrap().await;
     // Without another event the node does not join again.
-    let quiet = tokio::time::timeout(Duration::from_secs(3600), bench.orders.recv()).await;
+    let quiet = tokio::time::timeout(Duration::from_secs(3600), fixture.commands.recv()).await;
     assert!(quiet.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_without_bootstrap_nodes_waits_for_mdns_before_it_is_alone() {
     let began = Instant::now();
-    bench(false, false).is(&JoinState::Alone).await;
+    fixture(false, false).wait_for_state(&JoinState::Alone).await;
     assert_eq!(began.elapsed(), Duration::ZERO);
-    bench(false, true).is(&JoinState::Alone).await;
-    assert_eq!(began.elapsed(), NEIGHBOURS_WITHIN);
-    let mut found = bench(false, true);
+    fixture(false, true).wait_for_state(&JoinState::Alone).await;
+    assert_eq!(began.elapsed(), MDNS_TIMEOUT);
+    let mut found = fixture(false, true);
     found.table_state.send_replace(TableState::Joined);
-    found.is(&JoinState::Joined).await;
-    assert_eq!(began.elapsed(), NEIGHBOURS_WITHIN);
+    found.wait_for_state(&JoinState::Joined).await;
+    assert_eq!(began.elapsed(), MDNS_TIMEOUT);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_relay_ends_the_pause_between_attempts() {
-    let mut bench = bench(true, false);
+    let mut fixture = fixture(true, false);
     for _ in 0..7 {
-        let Some(DriverCommand::Query { answer, .. }) = bench.orders.recv().await else {
+        let Some(DriverCommand::Query { answer, .. }) = fixture.commands.recv().await else {
             panic!("no query")
         };
         let failed = Finished {
@@ -160,10 +160,10 @@ async fn a_new_relay_ends_the_pause_between_attempts() {
         answer.send(Event::Bootstrapped(failed)).unwrap();
     }
     let relay = Contact::new(kad_core::NodeId::default(), ([10, 0, 0, 3], 4000).into());
-    bench
+    fixture
         .reachability
         .send_modify(|now| now.peer_record.relays.push(relay));
     let began = Instant::now();
-    bench.joins().await;
-    assert_eq!(began.elapsed(), FIRST_PAUSE);
+    fixture.answer_bootstrap().await;
+    assert_eq!(began.elapsed(), MIN_RETRY_DELAY);
 }

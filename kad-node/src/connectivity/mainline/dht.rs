@@ -33,7 +33,7 @@ const MAX_SAVED_BYTES: u64 = 16 * 1024;
 const MAX_OPERATIONS: usize = 16;
 
 /// How long one address family is awaited after the other has contacts: IPv6 often has a route, but does not work.
-const OTHER_FAMILY_WITHIN: Duration = Duration::from_secs(2);
+const OTHER_FAMILY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request to the task.
 struct Operation {
@@ -110,7 +110,7 @@ impl Dht {
             match attempt {
                 Err(errors) => unresolved = errors,
                 Ok(()) => {
-                    let _ = timeout(OTHER_FAMILY_WITHIN, attempts.next()).await;
+                    let _ = timeout(OTHER_FAMILY_TIMEOUT, attempts.next()).await;
                     return Ok(FAMILIES
                         .into_iter()
                         .filter(|family| self.has_contacts(*family))

@@ -28,13 +28,13 @@ const MAX_PER_HOST: usize = 8;
 const MAX_PER_GROUP: usize = 16;
 
 /// Dials that are remembered; the oldest successful one is dropped.
-const MAX_REMEMBERED: usize = 256;
+const MAX_HISTORY: usize = 256;
 
 const WINDOW: Duration = Duration::from_secs(3600);
 
 /// The pause before an address is dialled again, which quadruples each time. The first is shorter than a NAT keeps the
 /// mapping of a dial (30 s on Linux), so that the dials of two nodes behind NATs overlap.
-const FIRST_PAUSE: Duration = Duration::from_secs(20);
+const FIRST_REDIAL_DELAY: Duration = Duration::from_secs(20);
 
 /// The announced addresses, and the dials of the last hour.
 #[derive(Debug, Default)]
@@ -89,12 +89,12 @@ impl Entries {
         votes.retain(|entry, _| !known.contains(entry));
         let mut batch = Vec::new();
         while batch.len() < MAX_BATCH {
-            let tally = Tally::of(&self.dials, self.lookup);
+            let counts = DialCounts::of(&self.dials, self.lookup);
             // New addresses first, then hosts and holders with few failures, near holders, and addresses that many name.
-            let rank = |place: usize, holder: SocketAddr, to: SocketAddr| {
+            let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
                 let rank = (
-                    tally.rank(now, holder, to)?,
-                    place,
+                    counts.rank(now, holder, to)?,
+                    position,
                     Reverse(*votes.get(&to)?),
                     self.order.hash_one(to),
                 );
@@ -104,13 +104,13 @@ impl Entries {
                 .holders
                 .iter()
                 .enumerate()
-                .flat_map(|(place, (holder, entries))| {
-                    entries.iter().filter_map(move |to| rank(place, *holder, *to))
+                .flat_map(|(position, (holder, entries))| {
+                    entries.iter().filter_map(move |to| rank(position, *holder, *to))
                 });
             let Some((_, holder, to)) = proposals.min() else {
                 break;
             };
-            if self.dials.len() >= MAX_REMEMBERED
+            if self.dials.len() >= MAX_HISTORY
                 && let Some(oldest) = self.dials.iter().position(|dial| !dial.is_charged)
             {
                 self.dials.remove(oldest);
@@ -151,14 +151,14 @@ fn accounts(lookup: u64, holder: SocketAddr, to: SocketAddr) -> [(Account, usize
 }
 
 /// The remembered dials, counted.
-struct Tally {
+struct DialCounts {
     lookup: u64,
     failures: BTreeMap<Account, usize>,
     /// The dials to each address, and the time of the latest.
     tries: BTreeMap<SocketAddr, (u32, Instant)>,
 }
 
-impl Tally {
+impl DialCounts {
     fn of(dials: &[Dial], lookup: u64) -> Self {
         let (mut failures, mut tries) = (BTreeMap::new(), BTreeMap::new());
         for dial in dials {
@@ -180,16 +180,17 @@ impl Tally {
     /// left.
     fn rank(&self, now: Instant, holder: SocketAddr, to: SocketAddr) -> Option<(u32, usize, usize)> {
         let (tries, latest) = self.tries.get(&to).copied().unwrap_or_default();
-        if tries > 0 && now.since(latest) < FIRST_PAUSE.saturating_mul(4_u32.saturating_pow(tries - 1)) {
+        if tries > 0 && now.since(latest) < FIRST_REDIAL_DELAY.saturating_mul(4_u32.saturating_pow(tries - 1))
+        {
             return None;
         }
         let share = if tries == 0 { 1 } else { 2 };
         let failures = |account| self.failures.get(&account).copied().unwrap_or_default();
         let all @ [(host, _), (holder, _), ..] = accounts(self.lookup, holder, to);
-        let has_room = all
+        let is_within_limits = all
             .into_iter()
             .all(|(account, limit)| failures(account) < limit / share);
-        has_room.then(|| (tries, failures(host), failures(holder)))
+        is_within_limits.then(|| (tries, failures(host), failures(holder)))
     }
 }
 
@@ -225,12 +226,12 @@ mod tests {
 
     #[test]
     fn one_honest_holder_among_the_eight_nearest_is_enough() {
-        for place in 0..8 {
+        for position in 0..8 {
             let (mut entries, mut holders) = (Entries::default(), liars(31, 0));
-            holders.insert(place, (at(49, 0, 6881), vec![MEMBER]));
+            holders.insert(position, (at(49, 0, 6881), vec![MEMBER]));
             entries.replace(holders);
             let dialled = all_batches(&mut entries, after(0));
-            assert_eq!((dialled[place], dialled.len()), (MEMBER, MAX_PER_LOOKUP));
+            assert_eq!((dialled[position], dialled.len()), (MEMBER, MAX_PER_LOOKUP));
         }
     }
 
@@ -308,6 +309,6 @@ mod tests {
             assert_eq!(entries.next_batch(after(10 * u64::from(number)), &[])[0], member);
             entries.confirm(member);
         }
-        assert_eq!(entries.dials.len(), MAX_REMEMBERED);
+        assert_eq!(entries.dials.len(), MAX_HISTORY);
     }
 }

@@ -31,7 +31,7 @@ use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
 use crate::clock::{Clock, unix_now};
-use crate::connectivity::join::{draw, merge_with, moved};
+use crate::connectivity::join::{merge_partitions, moved, random_below};
 use crate::connectivity::role::{Role, RoleChoice};
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::{JoinState, TableState};
@@ -39,30 +39,30 @@ use crate::error::JoinError;
 use crate::peer::identify_at;
 
 /// The longest interval of rounds, less up to a quarter. Holders forget announcements after 30 to 45 minutes.
-const ROUND: Duration = Duration::from_secs(25 * 60);
+const ROUND_INTERVAL: Duration = Duration::from_secs(25 * 60);
 
-/// The interval after the first round without a member; it doubles up to [`ROUND`].
-const FIRST_RETRY: Duration = Duration::from_secs(60);
+/// The interval after the first round without a member; it doubles up to [`ROUND_INTERVAL`].
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The same after a round in which the Mainline DHT did not answer; it doubles up to [`FIRST_RETRY`].
-const FIRST_RETRY_OFFLINE: Duration = Duration::from_secs(5);
+/// The same after a round in which the Mainline DHT did not answer; it doubles up to [`RETRY_DELAY`].
+const OFFLINE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The interval of polls. Up to 10 s, the first ones follow after 1, 2, 4 and 8 s, as nodes often start together.
-const POLL: Duration = Duration::from_secs(10);
-const FIRST_POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_POLL_DELAY: Duration = Duration::from_secs(1);
 
 /// The time after which a search counts as failed, although it continues: a member behind a NAT polls twice in it.
-const FOUND_WITHIN: Duration = Duration::from_secs(30);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time for the transport to switch to server mode, on a busy machine.
-const ROLE_WITHIN: Duration = Duration::from_secs(1);
+const ROLE_SWITCH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Batches of dials after a lookup. The rest of the limit is for entries that polls find.
 const MAX_BATCHES: usize = 3;
 
 /// The nearest nodes of a lookup that each poll asks (K of BEP 5). A newcomer's lookup may reach only some of them: with
 /// one holder for each poll, 9 of 80 pairs behind NATs needed more than 20 s, and 2 did not meet within 30 s.
-const POLLED: usize = 8;
+const POLLED_HOLDERS: usize = 8;
 
 /// Servers that announce themselves in a round, however large the network is.
 const ANNOUNCERS: u64 = 20;
@@ -91,13 +91,13 @@ pub(crate) struct Search<A> {
 /// What starts a round before its time.
 pub(crate) struct Triggers {
     /// Whether joining through known nodes has failed.
-    pub(crate) is_lost: watch::Receiver<bool>,
+    pub(crate) bootstrap_failed: watch::Receiver<bool>,
     pub(crate) role: watch::Receiver<Role>,
-    pub(crate) moves: Option<watch::Receiver<u64>>,
+    pub(crate) network_changes: Option<watch::Receiver<u64>>,
 }
 
 /// The state between rounds.
-struct Progress {
+struct RoundState {
     clock: Clock,
     entries: Entries,
     /// The latest lookups, until this node has announced itself with their tokens.
@@ -140,14 +140,18 @@ impl<A: WireAddress> Search<A> {
         let mut table_state = self.table_state.clone();
         tokio::select! {
             _ = async { table_state.wait_for(|_| false).await.is_ok() } => {}
-            _ = join(self.report_failure(triggers.is_lost.clone()), self.run_rounds(triggers)) => {}
+            _ = join(self.report_failure(triggers.bootstrap_failed.clone()), self.run_rounds(triggers)) => {}
         }
     }
 
     /// Ends the wait of the application if the first search finds no member.
-    async fn report_failure(&self, mut is_lost: watch::Receiver<bool>) {
-        if is_lost.wait_for(|is_lost| *is_lost).await.is_ok() {
-            sleep(FOUND_WITHIN).await;
+    async fn report_failure(&self, mut bootstrap_failed: watch::Receiver<bool>) {
+        if bootstrap_failed
+            .wait_for(|bootstrap_failed| *bootstrap_failed)
+            .await
+            .is_ok()
+        {
+            sleep(SEARCH_TIMEOUT).await;
             let mut table_state = self.table_state.clone();
             if table_state
                 .wait_for(|state| *state == TableState::Empty)
@@ -170,61 +174,61 @@ impl<A: WireAddress> Search<A> {
     }
 
     async fn run_rounds(&self, mut triggers: Triggers) {
-        let mut progress = Progress {
+        let mut state = RoundState {
             clock: Clock::new(),
             entries: Entries::default(),
             unannounced: Vec::new(),
             holders: Vec::new(),
             observed: Vec::new(),
         };
-        let (mut retry, mut retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
+        let (mut retry, mut retry_offline) = (RETRY_DELAY, OFFLINE_RETRY_DELAY);
         loop {
-            let is_lost = *triggers.is_lost.borrow_and_update();
+            let bootstrap_failed = *triggers.bootstrap_failed.borrow_and_update();
             let is_server = *triggers.role.borrow_and_update() == Role::Server;
-            progress.holders.clear();
-            let outcome = match is_lost || is_server && self.announces {
-                true => self.round(&mut progress, is_lost).await,
+            state.holders.clear();
+            let outcome = match bootstrap_failed || is_server && self.announces {
+                true => self.round(&mut state, bootstrap_failed).await,
                 false => Ok(()),
             };
             let pause = match outcome {
                 Err(error) => {
                     tracing::warn!(retry_in = ?retry_offline, "{error}");
                     self.fail(error);
-                    let next = (2 * retry_offline).min(FIRST_RETRY);
+                    let next = (2 * retry_offline).min(RETRY_DELAY);
                     std::mem::replace(&mut retry_offline, next)
                 }
-                Ok(()) if is_lost => {
-                    let next = (2 * retry).min(ROUND);
+                Ok(()) if bootstrap_failed => {
+                    let next = (2 * retry).min(ROUND_INTERVAL);
                     std::mem::replace(&mut retry, next)
                 }
                 Ok(()) => {
-                    (retry, retry_offline) = (FIRST_RETRY, FIRST_RETRY_OFFLINE);
-                    ROUND
+                    (retry, retry_offline) = (RETRY_DELAY, OFFLINE_RETRY_DELAY);
+                    ROUND_INTERVAL
                 }
             };
-            let jitter = Duration::from_secs(draw(pause.as_secs() / 4).unwrap_or_default());
+            let jitter = Duration::from_secs(random_below(pause.as_secs() / 4).unwrap_or_default());
             tokio::select! {
                 () = sleep(pause - jitter) => {}
-                () = self.poll(&mut progress) => {}
-                Ok(()) = triggers.is_lost.changed() => {}
+                () = self.poll(&mut state) => {}
+                Ok(()) = triggers.bootstrap_failed.changed() => {}
                 // A lost node that becomes a server has just announced itself.
                 true = async { triggers.role.wait_for(|role| (*role == Role::Server) != is_server).await.is_ok() },
-                    if !is_lost || is_server => {}
-                () = moved(&mut triggers.moves) => {}
+                    if !bootstrap_failed || is_server => {}
+                () = moved(&mut triggers.network_changes) => {}
             }
         }
     }
 
-    async fn round(&self, progress: &mut Progress, is_lost: bool) -> Result<(), JoinError> {
+    async fn round(&self, state: &mut RoundState, bootstrap_failed: bool) -> Result<(), JoinError> {
         let families = self.dht.connect().await?;
-        let has_met = is_lost && self.meet_operators(&families).await;
-        if self.announces && !has_met && (is_lost || self.is_announcer().await) {
-            self.look_up(progress, &families).await?;
-            match is_lost {
-                true => self.search(progress).await,
+        let has_met = bootstrap_failed && self.dial_operators(&families).await;
+        if self.announces && !has_met && (bootstrap_failed || self.is_announcer().await) {
+            self.look_up(state, &families).await?;
+            match bootstrap_failed {
+                true => self.search(state).await,
                 false => {
-                    self.announce(progress).await;
-                    self.dial_entries(progress).await;
+                    self.announce(state).await;
+                    self.dial_entries(state).await;
                 }
             }
         }
@@ -240,7 +244,7 @@ impl<A: WireAddress> Search<A> {
     }
 
     /// Looks up the info hashes, and replaces the entries.
-    async fn look_up(&self, progress: &mut Progress, families: &[Family]) -> Result<(), JoinError> {
+    async fn look_up(&self, state: &mut RoundState, families: &[Family]) -> Result<(), JoinError> {
         let hashes = self.rendezvous.info_hashes(unix_now());
         let look_up = async |family, hash| Lookup {
             family,
@@ -278,32 +282,32 @@ impl<A: WireAddress> Search<A> {
         let entries = ranked
             .iter()
             .map(|(.., answer)| (answer.address, answer.peers.clone()));
-        progress.entries.replace(entries.collect());
-        let nearest = ranked.iter().filter(|(rank, ..)| *rank < POLLED);
-        progress.holders = nearest
+        state.entries.replace(entries.collect());
+        let nearest = ranked.iter().filter(|(rank, ..)| *rank < POLLED_HOLDERS);
+        state.holders = nearest
             .map(|(_, hash, answer)| Holder::of(answer, *hash))
             .collect();
         let observed = lookups
             .iter()
             .filter_map(|lookup| Answer::observed_by_most(&lookup.answers));
-        progress.observed = observed.collect();
-        progress.unannounced = lookups;
+        state.observed = observed.collect();
+        state.unannounced = lookups;
         Ok(())
     }
 
     /// Dials entries until a member answers. Otherwise this node is the first of its network.
-    async fn search(&self, progress: &mut Progress) {
+    async fn search(&self, state: &mut RoundState) {
         for _ in 0..MAX_BATCHES {
-            if !self.dial_entries(progress).await || !self.is_alone() {
+            if !self.dial_entries(state).await || !self.is_isolated() {
                 break;
             }
         }
-        if self.is_alone() {
+        if self.is_isolated() {
             self.become_first().await;
         }
         // The entry of a client would soon be one more address to dial in vain.
         if self.is_server() {
-            self.announce(progress).await;
+            self.announce(state).await;
         }
     }
 
@@ -315,11 +319,15 @@ impl<A: WireAddress> Search<A> {
         tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
         let mut report = self.transport.reach().network_report();
         self.transport.reach().presume_reachable();
-        let _ = timeout(ROLE_WITHIN, report.wait_for(|report| report.role == Role::Server)).await;
+        let _ = timeout(
+            ROLE_SWITCH_TIMEOUT,
+            report.wait_for(|report| report.role == Role::Server),
+        )
+        .await;
     }
 
     /// Announces this node, once after each lookup. The nodes that take the announcement are polled from now on.
-    async fn announce(&self, progress: &mut Progress) {
+    async fn announce(&self, state: &mut RoundState) {
         let report = self.transport.reach().network_report().borrow().clone();
         let announce = async |Lookup {
                                   family,
@@ -340,26 +348,26 @@ impl<A: WireAddress> Search<A> {
             tracing::debug!(%hash, holders = taken.len(), "announced this node in the Mainline DHT");
             taken
                 .iter()
-                .take(POLLED)
+                .take(POLLED_HOLDERS)
                 .map(|answer| Holder::of(answer, hash))
                 .collect::<Vec<_>>()
         };
-        let announcements: Vec<_> = progress.unannounced.drain(..).map(announce).collect();
+        let announcements: Vec<_> = state.unannounced.drain(..).map(announce).collect();
         let holders = join_all(announcements).await.concat();
         if !holders.is_empty() {
-            progress.holders = holders;
+            state.holders = holders;
         }
     }
 
     /// Asks the holders for new entries, and dials them. Returns when the address of this node has changed.
-    async fn poll(&self, progress: &mut Progress) {
+    async fn poll(&self, state: &mut RoundState) {
         let began = Instant::now();
-        let (mut pause, mut due) = (FIRST_POLL, began + FIRST_POLL);
-        while !progress.holders.is_empty() {
+        let (mut pause, mut due) = (FIRST_POLL_DELAY, began + FIRST_POLL_DELAY);
+        while !state.holders.is_empty() {
             sleep_until(due).await;
-            pause = (2 * pause).min(POLL);
+            pause = (2 * pause).min(POLL_INTERVAL);
             due = Instant::now() + pause;
-            if !self.is_alone() && !self.may_be_behind_nat() {
+            if !self.is_isolated() && !self.may_be_behind_nat() {
                 continue;
             }
             let ask = async |holder: Holder| {
@@ -369,26 +377,26 @@ impl<A: WireAddress> Search<A> {
                 });
                 Some((holder, asked.await.pop()?))
             };
-            let asked: Vec<_> = progress.holders.iter().copied().map(ask).collect();
-            let (answers, ()) = join(join_all(asked), self.keep_mappings()).await;
+            let asked: Vec<_> = state.holders.iter().copied().map(ask).collect();
+            let (answers, ()) = join(join_all(asked), self.refresh_nat_mappings()).await;
             for (holder, answer) in answers.into_iter().flatten() {
                 let has_moved = holder
                     .observed
                     .zip(answer.observed)
                     .is_some_and(|(then, now)| then != now);
                 // A holder that lies about the address causes one round a minute.
-                if has_moved && began.elapsed() >= FIRST_RETRY {
+                if has_moved && began.elapsed() >= RETRY_DELAY {
                     return;
                 }
-                progress.entries.update(holder.address, answer.peers);
+                state.entries.update(holder.address, answer.peers);
             }
-            self.dial_entries(progress).await;
+            self.dial_entries(state).await;
         }
         std::future::pending::<()>().await;
     }
 
     /// Servers behind NATs reach each other only while packets flow between them.
-    async fn keep_mappings(&self) {
+    async fn refresh_nat_mappings(&self) {
         let contacts = self.engine.contacts().await.unwrap_or_default();
         let ping = |contact| self.engine.ping(contact);
         join_all(
@@ -402,30 +410,28 @@ impl<A: WireAddress> Search<A> {
     }
 
     /// Dials the next entries; false if there are none.
-    async fn dial_entries(&self, progress: &mut Progress) -> bool {
-        let mut known = progress.observed.clone();
+    async fn dial_entries(&self, state: &mut RoundState) -> bool {
+        let mut known = state.observed.clone();
         for contact in self.engine.contacts().await.unwrap_or_default() {
             known.extend(contact.address.sockets());
         }
-        let batch = progress
-            .entries
-            .next_batch(progress.clock.now().monotonic, &known);
-        let dials: Vec<_> = batch.iter().map(|address| self.meet(*address, None)).collect();
+        let batch = state.entries.next_batch(state.clock.now().monotonic, &known);
+        let dials: Vec<_> = batch.iter().map(|address| self.dial(*address, None)).collect();
         for (address, is_member) in batch.iter().zip(join_all(dials).await) {
             if is_member {
-                progress.entries.confirm(*address);
+                state.entries.confirm(*address);
             }
         }
         // The dialled nodes may be behind NATs, and have to dial back while the mappings of these dials last.
-        if !batch.is_empty() && self.is_alone() {
-            self.announce(progress).await;
+        if !batch.is_empty() && self.is_isolated() {
+            self.announce(state).await;
         }
         !batch.is_empty()
     }
 
     /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node that
     /// is alone joins.
-    async fn meet(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
+    async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
             Ok(_) => return false,
@@ -436,17 +442,17 @@ impl<A: WireAddress> Search<A> {
         };
         tracing::debug!(%address, %id, "met a member through the Mainline DHT");
         if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address)) {
-            match self.is_alone() {
+            match self.is_isolated() {
                 true => drop(self.engine.ping(contact).await),
-                false => merge_with(&self.engine, self.transport.local().id, contact).await,
+                false => merge_partitions(&self.engine, self.transport.local().id, contact).await,
             }
         }
         true
     }
 
     /// Dials the addresses in the newest peer record of each operator; returns whether this node has a contact then.
-    async fn meet_operators(&self, families: &[Family]) -> bool {
-        let meet = async |key: &PublicKey| {
+    async fn dial_operators(&self, families: &[Family]) -> bool {
+        let dial = async |key: &PublicKey| {
             let answers = self.get_record(key, families).await;
             let newest = answers
                 .into_iter()
@@ -464,13 +470,13 @@ impl<A: WireAddress> Search<A> {
             let id = NodeId::from_public_key(key);
             join_all(
                 addresses
-                    .map(|address| self.meet(address, Some(id)))
+                    .map(|address| self.dial(address, Some(id)))
                     .collect::<Vec<_>>(),
             )
             .await;
         };
-        join_all(self.operators.iter().map(meet).collect::<Vec<_>>()).await;
-        !self.is_alone()
+        join_all(self.operators.iter().map(dial).collect::<Vec<_>>()).await;
+        !self.is_isolated()
     }
 
     /// Looks up the peer record of a key in each family.
@@ -537,10 +543,10 @@ impl<A: WireAddress> Search<A> {
     /// Whether this server announces itself in this round.
     async fn is_announcer(&self) -> bool {
         let size = self.engine.network_size().await.unwrap_or_default();
-        draw(size).is_some_and(|number| number < ANNOUNCERS)
+        random_below(size).is_some_and(|number| number < ANNOUNCERS)
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_isolated(&self) -> bool {
         *self.table_state.borrow() == TableState::Empty
     }
 

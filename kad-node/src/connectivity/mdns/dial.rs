@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kad_net::{Transport, WireAddress as _};
 use tokio::sync::watch;
 
-use super::{Dial, Neighbour};
+use super::{Dial, LocalPeer};
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
@@ -18,12 +18,12 @@ pub(crate) struct Host<T: Transport> {
 }
 
 impl<T: Transport> Dial for Arc<Host<T>> {
-    async fn dial(&self, neighbour: Neighbour) -> bool {
-        let Some(address) = T::Address::from_sockets(&neighbour.addresses) else {
+    async fn dial(&self, peer: LocalPeer) -> bool {
+        let Some(address) = T::Address::from_sockets(&peer.addresses) else {
             return false;
         };
         let contact = match identify_at(&*self.transport, &address).await {
-            Ok(contact) if contact.id == neighbour.id => contact,
+            Ok(contact) if contact.id == peer.id => contact,
             _ => return false,
         };
         let is_alone = *self.table_state.borrow() == TableState::Empty;
@@ -49,7 +49,7 @@ mod tests {
         let keypair = |n: u8| Keypair::from_secret(&[n; 32]);
         let join = |n| network.join(keypair(n).node_id(), address(n));
         let start = |n| Node::builder().spawn_with(keypair(n), join(n));
-        let (own, neighbour) = (start(1).await.unwrap(), start(2).await.unwrap());
+        let (own, peer) = (start(1).await.unwrap(), start(2).await.unwrap());
         // The transport answers the handshake, but no node takes requests.
         let unresponsive = join(3);
         let (_sender, table_state) = watch::channel(TableState::HasContacts);
@@ -59,14 +59,14 @@ mod tests {
             table_state,
         });
         let dial = async |n, id| {
-            host.dial(Neighbour {
+            host.dial(LocalPeer {
                 id,
                 addresses: vec![address(n)],
                 is_server: true,
             })
             .await
         };
-        assert!(dial(2, neighbour.id()).await);
+        assert!(dial(2, peer.id()).await);
         assert!(!dial(2, keypair(5).node_id()).await, "another id");
         assert!(!dial(3, keypair(3).node_id()).await, "no answer");
         drop(unresponsive);

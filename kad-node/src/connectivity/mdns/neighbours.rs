@@ -7,7 +7,7 @@ use std::time::Duration;
 use kad_core::{Instant, NodeId};
 
 /// The number of remembered neighbours; more are not needed to join the network.
-const MAX_NEIGHBOURS: usize = 64;
+const MAX_PEERS: usize = 64;
 
 /// Addresses of one neighbour: IPv4 and IPv6, wired and wireless.
 const MAX_ADDRESSES: usize = 4;
@@ -16,14 +16,14 @@ const MAX_ADDRESSES: usize = 4;
 const MAX_DIALS: usize = 4;
 
 /// The interval between two dials.
-const DIAL_EVERY: Duration = Duration::from_millis(250);
+const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pause before a neighbour that did not answer is dialled again.
-const REST: Duration = Duration::from_secs(60);
+const REDIAL_DELAY: Duration = Duration::from_secs(60);
 
 /// An announced node of the local network. Nothing of it is verified, not even the id.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Neighbour {
+pub(crate) struct LocalPeer {
     pub(crate) id: NodeId,
     pub(crate) addresses: Vec<SocketAddr>,
     /// Whether it announces server mode.
@@ -40,15 +40,15 @@ enum DialState {
 
 /// The known neighbours with the state of their dials.
 #[derive(Debug)]
-pub(crate) struct Neighbours {
+pub(crate) struct LocalPeers {
     own: NodeId,
     /// Whether loopback addresses are accepted, for networks on one machine.
     loopback: bool,
-    known: BTreeMap<NodeId, (Neighbour, DialState)>,
+    known: BTreeMap<NodeId, (LocalPeer, DialState)>,
     next_dial: Instant,
 }
 
-impl Neighbours {
+impl LocalPeers {
     pub(super) fn new(own: NodeId, loopback: bool) -> Self {
         Self {
             own,
@@ -60,36 +60,35 @@ impl Neighbours {
 
     /// Handles an announcement. Only local addresses are accepted, as a forged announcement could otherwise direct
     /// dials to hosts in the internet.
-    pub(super) fn found(&mut self, now: Instant, mut neighbour: Neighbour) {
+    pub(super) fn discovered(&mut self, now: Instant, mut peer: LocalPeer) {
         let loopback = self.loopback;
-        neighbour
-            .addresses
-            .retain(|address| is_near(address.ip(), loopback) && address.port() >= 1024);
-        neighbour.addresses.sort_unstable();
-        neighbour.addresses.dedup();
-        neighbour.addresses.truncate(MAX_ADDRESSES);
-        if neighbour.id == self.own || neighbour.addresses.is_empty() {
+        peer.addresses
+            .retain(|address| is_local(address.ip(), loopback) && address.port() >= 1024);
+        peer.addresses.sort_unstable();
+        peer.addresses.dedup();
+        peer.addresses.truncate(MAX_ADDRESSES);
+        if peer.id == self.own || peer.addresses.is_empty() {
             return;
         }
-        if let Some((known, state)) = self.known.get_mut(&neighbour.id) {
+        if let Some((known, state)) = self.known.get_mut(&peer.id) {
             // A neighbour with new addresses is dialled again, after the usual pause.
-            if known.addresses != neighbour.addresses && *state == DialState::Answered {
-                *state = DialState::Due(now + REST);
+            if known.addresses != peer.addresses && *state == DialState::Answered {
+                *state = DialState::Due(now + REDIAL_DELAY);
             }
-            *known = neighbour;
+            *known = peer;
             return;
         }
-        if self.known.len() >= MAX_NEIGHBOURS {
-            let Some(gone) = self.replaceable(now, neighbour.is_server) else {
+        if self.known.len() >= MAX_PEERS {
+            let Some(expired) = self.replaceable(now, peer.is_server) else {
                 return;
             };
-            self.known.remove(&gone);
+            self.known.remove(&expired);
         }
-        self.known.insert(neighbour.id, (neighbour, DialState::Due(now)));
+        self.known.insert(peer.id, (peer, DialState::Due(now)));
     }
 
     /// Handles a withdrawn or expired announcement.
-    pub(super) fn gone(&mut self, id: NodeId) {
+    pub(super) fn expired(&mut self, id: NodeId) {
         self.known.remove(&id);
     }
 
@@ -98,39 +97,39 @@ impl Neighbours {
         if self.dialled() >= MAX_DIALS {
             return None;
         }
-        let due = self.known.values().filter_map(|(neighbour, state)| match state {
-            DialState::Due(at) if neighbour.is_server => Some(*at),
+        let due = self.known.values().filter_map(|(peer, state)| match state {
+            DialState::Due(at) if peer.is_server => Some(*at),
             _ => None,
         });
         Some(due.min()?.max(self.next_dial))
     }
 
     /// The neighbour to dial now.
-    pub(super) fn dial(&mut self, now: Instant) -> Option<Neighbour> {
+    pub(super) fn dial(&mut self, now: Instant) -> Option<LocalPeer> {
         if self.due()? > now {
             return None;
         }
-        let due = |(neighbour, state): &(Neighbour, DialState)| {
-            neighbour.is_server && matches!(state, DialState::Due(at) if *at <= now)
+        let due = |(peer, state): &(LocalPeer, DialState)| {
+            peer.is_server && matches!(state, DialState::Due(at) if *at <= now)
         };
-        let (neighbour, state) = self.known.values_mut().find(|known| due(known))?;
+        let (peer, state) = self.known.values_mut().find(|known| due(known))?;
         *state = DialState::Dialled;
-        self.next_dial = now + DIAL_EVERY;
-        Some(neighbour.clone())
+        self.next_dial = now + DIAL_INTERVAL;
+        Some(peer.clone())
     }
 
     /// Handles the result of a dial.
-    pub(super) fn dialled_out(&mut self, now: Instant, id: NodeId, has_answered: bool) {
+    pub(super) fn dial_finished(&mut self, now: Instant, id: NodeId, has_answered: bool) {
         if let Some((_, state)) = self.known.get_mut(&id) {
             *state = match has_answered {
                 true => DialState::Answered,
-                false => DialState::Due(now + REST),
+                false => DialState::Due(now + REDIAL_DELAY),
             };
         }
     }
 
     /// All contacts were lost: dials the neighbours that answered before again.
-    pub(super) fn start_over(&mut self, now: Instant) {
+    pub(super) fn redial_answered(&mut self, now: Instant) {
         for (_, state) in self.known.values_mut() {
             if *state == DialState::Answered {
                 *state = DialState::Due(now);
@@ -141,33 +140,33 @@ impl Neighbours {
     /// The addresses of a neighbour; none if it is unknown.
     pub(crate) fn addresses(&self, id: &NodeId) -> Vec<SocketAddr> {
         let known = self.known.get(id);
-        known.map_or_else(Vec::new, |(neighbour, _)| neighbour.addresses.clone())
+        known.map_or_else(Vec::new, |(peer, _)| peer.addresses.clone())
     }
 
     /// Selects the neighbour to replace when the list is full: for a server, one in client mode; otherwise one that did
     /// not answer. Neighbours that answered stay.
     fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
-        let find = |is_it: &dyn Fn(&(Neighbour, DialState)) -> bool| {
-            let found = self.known.iter().find(|(_, known)| is_it(known));
-            found.map(|(id, _)| *id)
+        let find = |is_it: &dyn Fn(&(LocalPeer, DialState)) -> bool| {
+            let discovered = self.known.iter().find(|(_, known)| is_it(known));
+            discovered.map(|(id, _)| *id)
         };
         let is_client =
-            |(known, state): &(Neighbour, DialState)| !known.is_server && *state != DialState::Dialled;
+            |(known, state): &(LocalPeer, DialState)| !known.is_server && *state != DialState::Dialled;
         let did_not_answer =
-            |(_, state): &(Neighbour, DialState)| matches!(state, DialState::Due(at) if *at > now);
+            |(_, state): &(LocalPeer, DialState)| matches!(state, DialState::Due(at) if *at > now);
         let client = is_server.then(|| find(&is_client)).flatten();
         client.or_else(|| find(&did_not_answer))
     }
 
     fn dialled(&self) -> usize {
-        let dialled = |(_, state): &&(Neighbour, DialState)| *state == DialState::Dialled;
+        let dialled = |(_, state): &&(LocalPeer, DialState)| *state == DialState::Dialled;
         self.known.values().filter(dialled).count()
     }
 }
 
 /// Private (RFC 1918, RFC 4193) or link-local. IPv6 link-local addresses are not usable without a scope id, and nodes
 /// that have one usually have another address too.
-fn is_near(ip: IpAddr, loopback: bool) -> bool {
+fn is_local(ip: IpAddr, loopback: bool) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_private() || ip.is_link_local() || loopback && ip.is_loopback(),
         IpAddr::V6(ip) => ip.is_unique_local() || loopback && ip.is_loopback(),
@@ -188,21 +187,21 @@ mod tests {
         kad_core::Keypair::from_secret(&[n; 32]).node_id()
     }
 
-    fn neighbour(n: u8, addresses: &[&str]) -> Neighbour {
-        Neighbour {
+    fn peer(n: u8, addresses: &[&str]) -> LocalPeer {
+        LocalPeer {
             id: id(n),
             addresses: addresses.iter().map(|text| text.parse().unwrap()).collect(),
             is_server: true,
         }
     }
 
-    fn none() -> Neighbours {
-        Neighbours::new(id(0), false)
+    fn none() -> LocalPeers {
+        LocalPeers::new(id(0), false)
     }
 
     #[test]
     fn only_local_addresses_are_accepted() {
-        let mut neighbours = none();
+        let mut peers = none();
         let all = [
             "8.8.8.8:4001",
             "[2001:db8::1]:4001",
@@ -212,107 +211,107 @@ mod tests {
             "192.168.1.7:4001",
             "[fd00::7]:4001",
         ];
-        neighbours.found(at(0), neighbour(1, &all));
+        peers.discovered(at(0), peer(1, &all));
         let near: Vec<SocketAddr> = ["192.168.1.7:4001", "[fd00::7]:4001"]
             .map(|text| text.parse().unwrap())
             .into();
-        assert_eq!(neighbours.addresses(&id(1)), near);
-        neighbours.found(at(0), neighbour(2, &["8.8.8.8:4001"]));
-        neighbours.found(at(0), neighbour(0, &["192.168.1.8:4001"]));
-        assert!(neighbours.addresses(&id(2)).is_empty());
-        assert!(neighbours.addresses(&id(0)).is_empty(), "that is this node");
-        let mut here = Neighbours::new(id(0), true);
-        here.found(at(0), neighbour(1, &["127.0.0.1:4001"]));
+        assert_eq!(peers.addresses(&id(1)), near);
+        peers.discovered(at(0), peer(2, &["8.8.8.8:4001"]));
+        peers.discovered(at(0), peer(0, &["192.168.1.8:4001"]));
+        assert!(peers.addresses(&id(2)).is_empty());
+        assert!(peers.addresses(&id(0)).is_empty(), "that is this node");
+        let mut here = LocalPeers::new(id(0), true);
+        here.discovered(at(0), peer(1, &["127.0.0.1:4001"]));
         assert_eq!(here.addresses(&id(1)).len(), 1);
     }
 
     #[test]
     fn a_neighbour_is_dialled_once_a_minute_until_it_answers() {
-        let mut neighbours = none();
-        neighbours.found(at(0), neighbour(1, &["192.168.1.7:4001"]));
-        assert_eq!(neighbours.dial(at(0)).unwrap().id, id(1));
-        assert_eq!(neighbours.due(), None);
-        neighbours.dialled_out(at(10), id(1), false);
-        assert_eq!(neighbours.due(), Some(at(60_010)));
-        assert!(neighbours.dial(at(60_009)).is_none());
-        assert_eq!(neighbours.dial(at(60_010)).unwrap().id, id(1));
-        neighbours.dialled_out(at(60_020), id(1), true);
-        neighbours.found(at(70_000), neighbour(1, &["192.168.1.7:4001"]));
-        assert_eq!(neighbours.due(), None);
+        let mut peers = none();
+        peers.discovered(at(0), peer(1, &["192.168.1.7:4001"]));
+        assert_eq!(peers.dial(at(0)).unwrap().id, id(1));
+        assert_eq!(peers.due(), None);
+        peers.dial_finished(at(10), id(1), false);
+        assert_eq!(peers.due(), Some(at(60_010)));
+        assert!(peers.dial(at(60_009)).is_none());
+        assert_eq!(peers.dial(at(60_010)).unwrap().id, id(1));
+        peers.dial_finished(at(60_020), id(1), true);
+        peers.discovered(at(70_000), peer(1, &["192.168.1.7:4001"]));
+        assert_eq!(peers.due(), None);
         // After the loss of all contacts.
-        neighbours.start_over(at(80_000));
-        assert_eq!(neighbours.dial(at(80_000)).unwrap().id, id(1));
+        peers.redial_answered(at(80_000));
+        assert_eq!(peers.dial(at(80_000)).unwrap().id, id(1));
     }
 
     #[test]
     fn a_client_is_remembered_but_not_dialled() {
-        let mut neighbours = none();
-        let client = Neighbour {
+        let mut peers = none();
+        let client = LocalPeer {
             is_server: false,
-            ..neighbour(1, &["192.168.1.7:4001"])
+            ..peer(1, &["192.168.1.7:4001"])
         };
-        neighbours.found(at(0), client);
-        assert_eq!(neighbours.due(), None);
-        assert_eq!(neighbours.addresses(&id(1)).len(), 1);
+        peers.discovered(at(0), client);
+        assert_eq!(peers.due(), None);
+        assert_eq!(peers.addresses(&id(1)).len(), 1);
     }
 
     #[test]
     fn a_server_replaces_a_client_when_the_list_is_full() {
-        let is_client = |n| Neighbour {
+        let is_client = |n| LocalPeer {
             is_server: false,
-            ..neighbour(n, &["192.168.1.7:4001"])
+            ..peer(n, &["192.168.1.7:4001"])
         };
-        let mut neighbours = none();
+        let mut peers = none();
         for n in 1..=100 {
-            neighbours.found(at(0), is_client(n));
+            peers.discovered(at(0), is_client(n));
         }
-        assert_eq!(neighbours.known.len(), MAX_NEIGHBOURS);
-        neighbours.found(at(1), neighbour(200, &["192.168.1.8:4001"]));
-        assert_eq!(neighbours.known.len(), MAX_NEIGHBOURS);
-        assert_eq!(neighbours.dial(at(1)).unwrap().id, id(200));
+        assert_eq!(peers.known.len(), MAX_PEERS);
+        peers.discovered(at(1), peer(200, &["192.168.1.8:4001"]));
+        assert_eq!(peers.known.len(), MAX_PEERS);
+        assert_eq!(peers.dial(at(1)).unwrap().id, id(200));
         // One more client replaces no other one.
-        let before: Vec<_> = neighbours.known.keys().copied().collect();
-        neighbours.found(at(2), is_client(201));
-        assert!(neighbours.known.keys().eq(&before));
+        let before: Vec<_> = peers.known.keys().copied().collect();
+        peers.discovered(at(2), is_client(201));
+        assert!(peers.known.keys().eq(&before));
         // A list full of servers that were not dialled yet takes no further ones.
         for n in 101..=163 {
-            neighbours.found(at(2), neighbour(n, &["192.168.1.9:4001"]));
+            peers.discovered(at(2), peer(n, &["192.168.1.9:4001"]));
         }
-        assert!(neighbours.known.values().all(|(known, _)| known.is_server));
-        neighbours.found(at(2), neighbour(202, &["192.168.1.9:4001"]));
-        assert!(neighbours.addresses(&id(202)).is_empty());
+        assert!(peers.known.values().all(|(known, _)| known.is_server));
+        peers.discovered(at(2), peer(202, &["192.168.1.9:4001"]));
+        assert!(peers.addresses(&id(202)).is_empty());
     }
 
     #[test]
     fn a_flood_of_neighbours_stays_within_the_limits() {
-        let mut neighbours = none();
+        let mut peers = none();
         for n in 1..=255 {
-            neighbours.found(at(0), neighbour(n, &["192.168.1.7:4001"]));
+            peers.discovered(at(0), peer(n, &["192.168.1.7:4001"]));
         }
-        assert_eq!(neighbours.known.len(), MAX_NEIGHBOURS);
+        assert_eq!(peers.known.len(), MAX_PEERS);
         let mut dialled = 0;
         for millis in 0..10_000 {
-            dialled += usize::from(neighbours.dial(at(millis)).is_some());
+            dialled += usize::from(peers.dial(at(millis)).is_some());
         }
         assert_eq!(dialled, MAX_DIALS);
-        let answered: Vec<_> = (neighbours.known.iter())
+        let answered: Vec<_> = (peers.known.iter())
             .filter(|(_, (_, state))| *state == DialState::Dialled)
             .map(|(id, _)| *id)
             .collect();
-        neighbours.dialled_out(at(10_000), answered[0], true);
+        peers.dial_finished(at(10_000), answered[0], true);
         for id in &answered[1..] {
-            neighbours.dialled_out(at(10_000), *id, false);
+            peers.dial_finished(at(10_000), *id, false);
         }
         // A new neighbour replaces one that did not answer, and not the one that did.
-        neighbours.found(
+        peers.discovered(
             at(10_000),
-            Neighbour {
+            LocalPeer {
                 id: kad_core::Keypair::from_secret(&[255; 32]).node_id(),
-                ..neighbour(1, &["192.168.1.9:4001"])
+                ..peer(1, &["192.168.1.9:4001"])
             },
         );
-        assert!(!neighbours.addresses(&answered[0]).is_empty());
-        assert_eq!(neighbours.known.len(), MAX_NEIGHBOURS);
+        assert!(!peers.addresses(&answered[0]).is_empty());
+        assert_eq!(peers.known.len(), MAX_PEERS);
     }
 
     proptest! {
@@ -320,21 +319,21 @@ mod tests {
         fn no_announcements_cause_dials_closer_than_the_interval(
             steps in proptest::collection::vec((0_u8..40, 0_u64..500, any::<bool>()), 1..400),
         ) {
-            let (mut neighbours, mut now) = (none(), at(0));
+            let (mut peers, mut now) = (none(), at(0));
             let mut dials: Vec<(NodeId, Instant)> = Vec::new();
             let mut last = std::collections::BTreeMap::new();
             for (n, pause, answers) in steps {
                 now = now + Duration::from_millis(pause);
-                neighbours.found(now, neighbour(n, &["192.168.1.7:4001"]));
-                if let Some(neighbour) = neighbours.dial(now) {
+                peers.discovered(now, peer(n, &["192.168.1.7:4001"]));
+                if let Some(peer) = peers.dial(now) {
                     if let Some(before) = dials.last() {
-                        prop_assert!(now.since(before.1) >= DIAL_EVERY);
+                        prop_assert!(now.since(before.1) >= DIAL_INTERVAL);
                     }
-                    if let Some(before) = last.insert(neighbour.id, now) {
-                        prop_assert!(now.since(before) >= REST);
+                    if let Some(before) = last.insert(peer.id, now) {
+                        prop_assert!(now.since(before) >= REDIAL_DELAY);
                     }
-                    dials.push((neighbour.id, now));
-                    neighbours.dialled_out(now, neighbour.id, answers);
+                    dials.push((peer.id, now));
+                    peers.dial_finished(now, peer.id, answers);
                 }
             }
         }

@@ -7,18 +7,18 @@ use std::time::Duration;
 use kad_core::{NetworkId, NodeId};
 use mdns_sd::{IfKind, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
-use super::neighbours::Neighbour;
+use super::neighbours::LocalPeer;
 
 /// The name of the service.
 const SERVICE: &str = "_nkad._udp.local.";
 
 /// Timeout for withdrawing the announcement.
-const FAREWELL: Duration = Duration::from_millis(500);
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Keys of the TXT record: node id, network, server mode (`1`), and IPv6 port.
 const ID: &str = "id";
 const NETWORK: &str = "net";
-const SERVES: &str = "serves";
+const SERVER_MODE: &str = "serves";
 const PORT_V6: &str = "port6";
 
 /// Service names of neighbours whose withdrawal is recognised. Others are dropped only if they do not answer.
@@ -30,7 +30,7 @@ pub(crate) struct Announcement {
     pub(crate) id: NodeId,
     pub(crate) network: NetworkId,
     /// The configured listening addresses.
-    pub(crate) asked: Vec<SocketAddr>,
+    pub(crate) listen: Vec<SocketAddr>,
     /// The actual listening addresses.
     pub(crate) bound: Vec<SocketAddr>,
     pub(crate) is_server: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Announcement {
 impl Announcement {
     /// Whether the node listens only on loopback.
     pub(crate) fn is_loopback(&self) -> bool {
-        self.asked.iter().all(|address| address.ip().is_loopback())
+        self.listen.iter().all(|address| address.ip().is_loopback())
     }
 
     fn port(&self, v4: bool) -> Option<u16> {
@@ -58,7 +58,7 @@ impl Announcement {
         let mut properties = vec![
             (ID, id.clone()),
             (NETWORK, self.network.to_string()),
-            (SERVES, u8::from(self.is_server).to_string()),
+            (SERVER_MODE, u8::from(self.is_server).to_string()),
         ];
         if let Some(port) = port_v6 {
             properties.push((PORT_V6, port.to_string()));
@@ -81,19 +81,19 @@ impl Announcement {
             IpAddr::V4(_) => IfKind::IPv4,
             IpAddr::V6(_) => IfKind::IPv6,
         };
-        self.asked.iter().map(kind).collect()
+        self.listen.iter().map(kind).collect()
     }
 }
 
 /// A change in the local network.
 #[derive(Debug)]
-pub(super) enum Heard {
-    Found(Neighbour),
-    Gone(NodeId),
+pub(super) enum MdnsEvent {
+    Discovered(LocalPeer),
+    Expired(NodeId),
 }
 
 /// The mDNS daemon, which has a thread of its own.
-pub(super) struct Mdns {
+pub(super) struct Daemon {
     daemon: ServiceDaemon,
     events: Receiver<ServiceEvent>,
     announced: Option<String>,
@@ -101,7 +101,7 @@ pub(super) struct Mdns {
     names: BTreeMap<String, NodeId>,
 }
 
-impl Mdns {
+impl Daemon {
     /// Listens for announcements, and announces this node if configured. `port` is 5353 except in tests.
     pub(super) fn start(announcement: &Announcement, port: u16) -> Result<Self, mdns_sd::Error> {
         let daemon = ServiceDaemon::new_with_port(port)?;
@@ -130,20 +130,20 @@ impl Mdns {
     }
 
     /// The next change; `None` when the daemon has ended, also because its event queue overflowed.
-    pub(super) async fn next(&mut self) -> Option<Heard> {
+    pub(super) async fn next(&mut self) -> Option<MdnsEvent> {
         loop {
             match self.events.recv_async().await.ok()? {
                 ServiceEvent::ServiceResolved(service) => {
-                    if let Some(neighbour) = read(&service, &self.network) {
+                    if let Some(peer) = read(&service, &self.network) {
                         if self.names.len() < MAX_NAMES {
-                            self.names.insert(service.fullname.clone(), neighbour.id);
+                            self.names.insert(service.fullname.clone(), peer.id);
                         }
-                        return Some(Heard::Found(neighbour));
+                        return Some(MdnsEvent::Discovered(peer));
                     }
                 }
                 ServiceEvent::ServiceRemoved(_, name) => {
                     if let Some(id) = self.names.remove(&name) {
-                        return Some(Heard::Gone(id));
+                        return Some(MdnsEvent::Expired(id));
                     }
                 }
                 _ => {}
@@ -162,12 +162,12 @@ impl Mdns {
                 let _ = done.recv_async().await;
             }
         };
-        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+        let _ = tokio::time::timeout(GOODBYE_TIMEOUT, farewell).await;
     }
 }
 
 /// Reads an announcement; `None` if it is malformed or of another network.
-fn read(service: &ResolvedService, network: &str) -> Option<Neighbour> {
+fn read(service: &ResolvedService, network: &str) -> Option<LocalPeer> {
     let property = |key| service.get_property_val_str(key);
     if property(NETWORK)? != network {
         return None;
@@ -177,11 +177,11 @@ fn read(service: &ResolvedService, network: &str) -> Option<Neighbour> {
         IpAddr::V4(_) => SocketAddr::new(ip, service.port),
         IpAddr::V6(_) => SocketAddr::new(ip, port_v6.unwrap_or(service.port)),
     };
-    Some(Neighbour {
+    Some(LocalPeer {
         id: property(ID)?.parse().ok()?,
         addresses: (service.addresses.iter())
             .map(|ip| address(ip.to_ip_addr()))
             .collect(),
-        is_server: property(SERVES) == Some("1"),
+        is_server: property(SERVER_MODE) == Some("1"),
     })
 }

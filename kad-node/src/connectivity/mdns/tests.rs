@@ -6,50 +6,50 @@ use std::time::Duration;
 use kad_core::{Keypair, NetworkId, NodeId, Parameters};
 use tokio::sync::{mpsc, watch};
 
-use super::{Announcement, Dial, Discovery, Neighbour};
+use super::{Announcement, Dial, Discovery, LocalPeer};
 use crate::connectivity::role::Role;
 use crate::engine::membership::TableState;
 
 /// Timeout, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
-struct Recorder(mpsc::Sender<Neighbour>);
+struct Recorder(mpsc::Sender<LocalPeer>);
 
 impl Dial for Recorder {
-    async fn dial(&self, neighbour: Neighbour) -> bool {
-        self.0.try_send(neighbour).is_ok()
+    async fn dial(&self, peer: LocalPeer) -> bool {
+        self.0.try_send(peer).is_ok()
     }
 }
 
-struct Heard {
+struct TestNode {
     id: NodeId,
     discovery: Discovery,
-    dialled: mpsc::Receiver<Neighbour>,
+    dialled: mpsc::Receiver<LocalPeer>,
     role: watch::Sender<Role>,
-    _company: watch::Sender<TableState>,
+    _table_state: watch::Sender<TableState>,
 }
 
-fn node(n: u8, network: &str, port: u16, listens: u16) -> Heard {
+fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
     let id = Keypair::from_secret(&[n; 32]).node_id();
     let listens = vec![SocketAddr::from(([127, 0, 0, 1], listens))];
     let announcement = Announcement {
         id,
         network: NetworkId::new(network, &Parameters::default()),
-        asked: listens.clone(),
+        listen: listens.clone(),
         bound: listens,
         is_server: true,
         announces: true,
     };
     let (dialled, dials) = mpsc::channel(64);
-    let (role, has_role) = watch::channel(Role::Server);
+    let (role, role_receiver) = watch::channel(Role::Server);
     let (table_state, table_states) = watch::channel(TableState::Empty);
-    Heard {
+    TestNode {
         id,
-        discovery: Discovery::with(port, announcement, has_role, table_states, Recorder(dialled)),
+        discovery: Discovery::with(port, announcement, role_receiver, table_states, Recorder(dialled)),
         dialled: dials,
         role,
-        _company: table_state,
+        _table_state: table_state,
     }
 }
 
@@ -59,38 +59,38 @@ fn free_port() -> u16 {
     socket.local_addr().unwrap().port()
 }
 
-async fn dialled(node: &mut Heard) -> Neighbour {
-    let dialled = tokio::time::timeout(PATIENCE, node.dialled.recv()).await;
+async fn dialled(node: &mut TestNode) -> LocalPeer {
+    let dialled = tokio::time::timeout(TIMEOUT, node.dialled.recv()).await;
     dialled.expect("a neighbour should have been found").unwrap()
 }
 
 #[tokio::test]
 async fn nodes_find_each_other_only_within_their_network() {
     let port = free_port();
-    let mut stranger = node(1, "another network", port, 5001);
+    let mut outsider = node(1, "another network", port, 5001);
     let mut one = node(2, "this network", port, 5002);
     let mut two = node(3, "this network", port, 5003);
-    let found = dialled(&mut one).await;
-    assert_eq!(found.id, two.id);
-    assert_eq!(found.addresses, [SocketAddr::from(([127, 0, 0, 1], 5003))]);
+    let discovered = dialled(&mut one).await;
+    assert_eq!(discovered.id, two.id);
+    assert_eq!(discovered.addresses, [SocketAddr::from(([127, 0, 0, 1], 5003))]);
     assert_eq!(dialled(&mut two).await.id, one.id);
-    let neighbourhood = one.discovery.neighbourhood.clone();
-    assert_eq!(neighbourhood.lock().unwrap().addresses(&two.id).len(), 1);
-    assert!(neighbourhood.lock().unwrap().addresses(&stranger.id).is_empty());
+    let shared_peers = one.discovery.shared_peers.clone();
+    assert_eq!(shared_peers.lock().unwrap().addresses(&two.id).len(), 1);
+    assert!(shared_peers.lock().unwrap().addresses(&outsider.id).is_empty());
     // The third node belongs to another network.
-    assert!(stranger.dialled.try_recv().is_err());
+    assert!(outsider.dialled.try_recv().is_err());
     // A withdrawn announcement is removed.
     two.discovery.close().await;
-    let gone = async {
-        while !(neighbourhood.lock().unwrap().addresses(&two.id)).is_empty() {
+    let expired = async {
+        while !(shared_peers.lock().unwrap().addresses(&two.id)).is_empty() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, gone)
+    tokio::time::timeout(TIMEOUT, expired)
         .await
         .expect("the announcement should have been withdrawn");
     one.discovery.close().await;
-    stranger.discovery.close().await;
+    outsider.discovery.close().await;
 }
 
 #[tokio::test]

@@ -7,13 +7,13 @@ use tokio::time::Instant;
 use super::LIFETIME;
 
 /// The longest pause after failures; it doubles from the usual one.
-const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The schedule of the next write.
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// The minimum interval between two writes.
-    pause: Duration,
+    min_interval: Duration,
     /// Since when the record differs from the published one.
     changed_since: Option<Instant>,
     /// The last attempt.
@@ -25,9 +25,9 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) const fn new(pause: Duration) -> Self {
+    pub(super) const fn new(min_interval: Duration) -> Self {
         Self {
-            pause,
+            min_interval,
             changed_since: None,
             tried: None,
             failures: 0,
@@ -47,16 +47,16 @@ impl Schedule {
     /// When to write; `None` if there is nothing to write.
     pub(super) fn due(&self) -> Option<Instant> {
         // At the start and after a move, several addresses are detected within a moment.
-        let settled = self.changed_since.map(|since| since + self.pause / 5);
+        let settled = self.changed_since.map(|since| since + self.min_interval / 5);
         let due = match (settled, self.renewal) {
             (Some(due), Some(renewal)) => due.min(renewal),
             (due, renewal) => due.or(renewal)?,
         };
-        let pause = self
-            .pause
+        let min_interval = self
+            .min_interval
             .saturating_mul(1 << self.failures.min(10))
-            .min(LONGEST_PAUSE);
-        Some(self.tried.map_or(due, |tried| due.max(tried + pause)))
+            .min(MAX_RETRY_DELAY);
+        Some(self.tried.map_or(due, |tried| due.max(tried + min_interval)))
     }
 
     pub(super) fn written(&mut self, now: Instant) {
@@ -81,7 +81,7 @@ impl Schedule {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::PAUSE;
+    use super::super::MIN_WRITE_INTERVAL;
     use super::*;
 
     proptest! {
@@ -91,35 +91,35 @@ mod tests {
             steps in prop::collection::vec((0u64..4_000, any::<bool>(), prop::bool::weighted(0.8)), 1..200),
         ) {
             let start = Instant::now();
-            let (mut now, mut schedule) = (start, Schedule::new(PAUSE));
-            let (mut says, mut written, mut changed) = (0u64, None, start);
+            let (mut now, mut schedule) = (start, Schedule::new(MIN_WRITE_INTERVAL));
+            let (mut version, mut written, mut changed) = (0u64, None, start);
             let (mut last_try, mut last_success) = (None::<Instant>, None::<Instant>);
             for (seconds, changes, succeeds) in steps {
                 let until = now + Duration::from_secs(seconds);
                 // Run all writes that are due before the step.
                 loop {
-                    schedule.set_changed(written != Some(says), now);
+                    schedule.set_changed(written != Some(version), now);
                     let Some(due) = schedule.due().filter(|due| *due <= until) else { break };
                     now = now.max(due);
-                    prop_assert!(last_try.is_none_or(|last| now >= last + PAUSE));
+                    prop_assert!(last_try.is_none_or(|last| now >= last + MIN_WRITE_INTERVAL));
                     last_try = Some(now);
                     if succeeds {
                         schedule.written(now);
-                        (written, last_success) = (Some(says), Some(now));
+                        (written, last_success) = (Some(version), Some(now));
                     } else {
                         schedule.failed(now);
                     }
                 }
                 // Without failures, no change waits longer than a pause, and no record comes close to its expiry.
                 if succeeds {
-                    let waited = last_try.is_some_and(|last| until >= last + LONGEST_PAUSE);
-                    prop_assert!(written == Some(says) || !waited || until < changed + PAUSE);
-                    let fresh = last_success.is_some_and(|last| until <= last + LIFETIME / 2 + LONGEST_PAUSE);
+                    let waited = last_try.is_some_and(|last| until >= last + MAX_RETRY_DELAY);
+                    prop_assert!(written == Some(version) || !waited || until < changed + MIN_WRITE_INTERVAL);
+                    let fresh = last_success.is_some_and(|last| until <= last + LIFETIME / 2 + MAX_RETRY_DELAY);
                     prop_assert!(fresh || !waited);
                 }
                 now = until;
                 if changes {
-                    (says, changed) = (says + 1, now);
+                    (version, changed) = (version + 1, now);
                 }
             }
         }
@@ -128,28 +128,31 @@ mod tests {
     #[test]
     fn the_first_record_is_published_after_a_moment_and_the_next_after_a_pause() {
         let start = Instant::now();
-        let mut schedule = Schedule::new(PAUSE);
+        let mut schedule = Schedule::new(MIN_WRITE_INTERVAL);
         assert_eq!(schedule.due(), None);
         schedule.set_changed(true, start);
         // Further changes do not postpone the write.
-        schedule.set_changed(true, start + PAUSE / 20);
-        assert_eq!(schedule.due(), Some(start + PAUSE / 5));
+        schedule.set_changed(true, start + MIN_WRITE_INTERVAL / 20);
+        assert_eq!(schedule.due(), Some(start + MIN_WRITE_INTERVAL / 5));
         schedule.written(start);
         schedule.set_changed(false, start);
         assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
         let later = start + Duration::from_secs(3);
         schedule.set_changed(true, later);
         schedule.set_changed(true, later + Duration::from_secs(1));
-        assert_eq!(schedule.due(), Some(start + PAUSE));
-        schedule.failed(start + PAUSE);
-        assert_eq!(schedule.due(), Some(start + PAUSE + 2 * PAUSE));
+        assert_eq!(schedule.due(), Some(start + MIN_WRITE_INTERVAL));
+        schedule.failed(start + MIN_WRITE_INTERVAL);
+        assert_eq!(
+            schedule.due(),
+            Some(start + MIN_WRITE_INTERVAL + 2 * MIN_WRITE_INTERVAL)
+        );
         // The record equals the published one again, so it only has to be renewed.
-        schedule.set_changed(false, start + PAUSE);
+        schedule.set_changed(false, start + MIN_WRITE_INTERVAL);
         assert_eq!(schedule.due(), Some(start + LIFETIME / 2));
         for _ in 0..50 {
             schedule.failed(start);
         }
         schedule.set_changed(true, start);
-        assert_eq!(schedule.due(), Some(start + LONGEST_PAUSE));
+        assert_eq!(schedule.due(), Some(start + MAX_RETRY_DELAY));
     }
 }

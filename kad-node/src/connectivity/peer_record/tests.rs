@@ -12,7 +12,7 @@ use crate::connectivity::role::{Role, RoleChoice};
 use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
 
 /// Timeout, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn address(n: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n], 4000))
@@ -32,7 +32,7 @@ async fn started(
     network: &Network,
     n: u8,
     builder: Builder,
-    presence: Option<watch::Receiver<Reachability<SocketAddr>>>,
+    reachability: Option<watch::Receiver<Reachability<SocketAddr>>>,
 ) -> Node<SocketAddr> {
     let transport = network.join(keypair(n).node_id(), address(n));
     let builder = match n {
@@ -43,7 +43,7 @@ async fn started(
         keypair: keypair(n),
         transport: Arc::new(transport),
         files: None,
-        presence,
+        reachability,
         sockets: None,
     });
     let node = node.await.unwrap();
@@ -80,34 +80,34 @@ fn relayed(relay: u8) -> Reachability<SocketAddr> {
     }
 }
 
-fn keeper(
+fn publisher(
     node: &Node<SocketAddr>,
-    presence: watch::Receiver<Reachability<SocketAddr>>,
+    reachability: watch::Receiver<Reachability<SocketAddr>>,
 ) -> PeerRecordPublisher<SocketAddr> {
     let (engine, join) = node.for_tasks();
     PeerRecordPublisher {
         keypair: node.keypair().clone(),
         rules: *node.rules(),
-        presence,
+        reachability,
         join,
         engine,
         enough: 1,
-        pause: Duration::from_millis(20),
+        min_interval: Duration::from_millis(20),
     }
 }
 
 /// Looks a node up until the result is as expected.
-async fn finds(
+async fn wait_until_found(
     node: &Node<SocketAddr>,
     id: kad_core::NodeId,
     wanted: impl Fn(Option<&NodeAddresses<SocketAddr>>) -> bool,
 ) {
-    let looking = async {
+    let polling = async {
         while !wanted(node.find_node(id).await.unwrap().as_ref()) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, looking)
+    tokio::time::timeout(TIMEOUT, polling)
         .await
         .expect("the lookup should have the expected result");
 }
@@ -121,17 +121,17 @@ fn peer_record_is<'a>(
 #[tokio::test]
 async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     let (network, nodes) = network(1).await;
-    let (_sender, presence) = watch::channel(relayed(2));
+    let (_sender, reachability) = watch::channel(relayed(2));
     let client = started(
         &network,
         9,
         Node::builder().role(crate::RoleChoice::Client),
-        Some(presence),
+        Some(reachability),
     )
     .await;
     let peer_record = relayed(2).peer_record;
     for node in &nodes {
-        finds(node, client.id(), peer_record_is(&peer_record)).await;
+        wait_until_found(node, client.id(), peer_record_is(&peer_record)).await;
         let found = node.find_node(client.id()).await.unwrap().unwrap();
         assert_eq!(found.contact, None, "a client is in no routing table");
         let left = found.expires.unwrap().secs_since(unix_now());
@@ -143,26 +143,26 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
         found.is_some_and(|found| found.peer_record.as_ref().is_some_and(PeerRecord::is_nowhere))
     };
     for node in &nodes {
-        finds(node, keypair(9).node_id(), stopped).await;
+        wait_until_found(node, keypair(9).node_id(), stopped).await;
     }
 }
 
 #[tokio::test]
 async fn a_node_without_a_peer_record_is_not_found() {
     let (network, nodes) = network(2).await;
-    let (_sender, presence) = watch::channel(relayed(2));
+    let (_sender, reachability) = watch::channel(relayed(2));
     let without_record = Node::builder().role(RoleChoice::Client).peer_record(false);
-    let client = started(&network, 9, without_record, Some(presence)).await;
+    let client = started(&network, 9, without_record, Some(reachability)).await;
     // When the record of a node that was started later is found, the first one has had enough time.
-    let (_sender, presence) = watch::channel(relayed(3));
+    let (_sender, reachability) = watch::channel(relayed(3));
     let other = started(
         &network,
         10,
         Node::builder().role(crate::RoleChoice::Client),
-        Some(presence),
+        Some(reachability),
     )
     .await;
-    finds(&nodes[0], other.id(), peer_record_is(&relayed(3).peer_record)).await;
+    wait_until_found(&nodes[0], other.id(), peer_record_is(&relayed(3).peer_record)).await;
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
 }
 
@@ -170,12 +170,12 @@ async fn a_node_without_a_peer_record_is_not_found() {
 async fn changed_addresses_are_published() {
     let (network, nodes) = network(3).await;
     let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
-    let (sender, presence) = watch::channel(relayed(2));
-    let withdrawal = keeper(&client, presence).start();
-    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    let (sender, reachability) = watch::channel(relayed(2));
+    let handle = publisher(&client, reachability).start();
+    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
     for relay in [3, 4, 2, 3] {
         sender.send_replace(relayed(relay));
-        finds(
+        wait_until_found(
             &nodes[1],
             client.id(),
             peer_record_is(&relayed(relay).peer_record),
@@ -183,8 +183,8 @@ async fn changed_addresses_are_published() {
         .await;
     }
     // Withdrawal publishes an empty record.
-    withdrawal.withdraw().await;
-    finds(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+    handle.withdraw().await;
+    wait_until_found(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
 }
 
 #[tokio::test]
@@ -209,13 +209,13 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
     let (network, nodes) = network(8).await;
     let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
     let other = node(&network, 10, Node::builder().role(crate::RoleChoice::Client)).await;
-    let (sender, presence) = watch::channel(relayed(2));
-    let withdrawal = keeper(&client, presence).start();
-    let (other_sender, presence) = watch::channel(relayed(2));
-    let _other = keeper(&other, presence).start();
+    let (sender, reachability) = watch::channel(relayed(2));
+    let handle = publisher(&client, reachability).start();
+    let (other_sender, reachability) = watch::channel(relayed(2));
+    let _other = publisher(&other, reachability).start();
     for (silent, relay) in [(unproven, 3), (nothing, 4)] {
         sender.send_replace(relayed(relay));
-        finds(
+        wait_until_found(
             &nodes[0],
             client.id(),
             peer_record_is(&relayed(relay).peer_record),
@@ -225,7 +225,7 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         // When another keeper with the same pause has published twice, this one has had enough time.
         for relay in [3, 4] {
             other_sender.send_replace(relayed(relay));
-            finds(&nodes[0], other.id(), peer_record_is(&relayed(relay).peer_record)).await;
+            wait_until_found(&nodes[0], other.id(), peer_record_is(&relayed(relay).peer_record)).await;
         }
         let found = nodes[1].find_node(client.id()).await.unwrap();
         assert!(
@@ -233,8 +233,8 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
             "{found:?}"
         );
     }
-    withdrawal.withdraw().await;
-    finds(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
+    handle.withdraw().await;
+    wait_until_found(&nodes[2], client.id(), peer_record_is(&PeerRecord::default())).await;
 }
 
 #[tokio::test]
@@ -251,9 +251,9 @@ async fn a_node_whose_clock_was_set_back_is_found() {
         .await
         .unwrap();
     let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
-    let (_sender, presence) = watch::channel(relayed(2));
-    let _farewell = keeper(&client, presence).start();
-    finds(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    let (_sender, reachability) = watch::channel(relayed(2));
+    let _publisher = publisher(&client, reachability).start();
+    wait_until_found(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
 }
 
 #[tokio::test]
@@ -268,12 +268,12 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
             ..PeerRecord::default()
         };
         let (role, probe_progress) = (Role::Server, ProbeProgress::Heard);
-        let presence = Reachability {
+        let reachability = Reachability {
             role,
             probe_progress,
             peer_record,
         };
-        to_publish(&presence).is_some()
+        to_publish(&reachability).is_some()
     };
     assert!(!publishes(CandidateKind::Lan, true) && !publishes(CandidateKind::Observed, true));
     assert!(publishes(CandidateKind::Verified, true) && publishes(CandidateKind::Mapped, true));
@@ -284,14 +284,14 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
 async fn peer_records_of_denied_nodes_are_not_returned() {
     let (network, nodes) = network(5).await;
     let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
-    let (_sender, presence) = watch::channel(relayed(2));
-    let _farewell = keeper(&client, presence).start();
-    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    let (_sender, reachability) = watch::channel(relayed(2));
+    let _publisher = publisher(&client, reachability).start();
+    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
     let list: DenyList = format!("node {}", client.id()).parse().unwrap();
     // Responses of others are filtered too.
     nodes[1].deny(list.clone()).await.unwrap();
     assert_eq!(nodes[1].find_node(client.id()).await.unwrap(), None);
-    finds(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
+    wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
     for node in [&nodes[0], &nodes[2], &nodes[3]] {
         node.deny(list.clone()).await.unwrap();
     }
@@ -302,12 +302,12 @@ async fn peer_records_of_denied_nodes_are_not_returned() {
 #[tokio::test]
 async fn the_role_follows_reachability_and_others_notice() {
     let (network, nodes) = network(6).await;
-    let (sender, presence) = watch::channel(relayed(2));
-    let node = started(&network, 9, Node::builder(), Some(presence)).await;
+    let (sender, reachability) = watch::channel(relayed(2));
+    let node = started(&network, 9, Node::builder(), Some(reachability)).await;
     let mut role = node.role();
     assert!(node.is_client() && !node.stores());
     let is_known = async |wanted: bool| {
-        let looking = async {
+        let polling = async {
             loop {
                 let contacts = nodes[0].contacts().await.unwrap();
                 if contacts.iter().any(|(_, contact)| contact.id == node.id()) == wanted {
@@ -317,10 +317,12 @@ async fn the_role_follows_reachability_and_others_notice() {
                 let _ = nodes[0].ping(*node.local()).await;
             }
         };
-        tokio::time::timeout(PATIENCE, looking).await.unwrap();
+        tokio::time::timeout(TIMEOUT, polling).await.unwrap();
     };
     for is_server in [true, false, true, false] {
-        sender.send_modify(|presence| presence.role = if is_server { Role::Server } else { Role::Client });
+        sender.send_modify(|reachability| {
+            reachability.role = if is_server { Role::Server } else { Role::Client }
+        });
         let wanted = if is_server { Role::Server } else { Role::Client };
         role.wait_for(|role| *role == wanted).await.unwrap();
         assert_eq!((node.is_client(), node.stores()), (!is_server, is_server));
@@ -331,17 +333,17 @@ async fn the_role_follows_reachability_and_others_notice() {
 #[tokio::test]
 async fn a_configured_role_does_not_follow_reachability() {
     let (network, _nodes) = network(7).await;
-    let (sender, presence) = watch::channel(relayed(2));
+    let (sender, reachability) = watch::channel(relayed(2));
     let node = started(
         &network,
         9,
         Node::builder().role(RoleChoice::Server),
-        Some(presence),
+        Some(reachability),
     )
     .await;
     assert!(!node.is_client());
-    sender.send_modify(|presence| presence.role = Role::Client);
-    sender.send_modify(|presence| presence.peer_record.class = NatClass::Unknown);
+    sender.send_modify(|reachability| reachability.role = Role::Client);
+    sender.send_modify(|reachability| reachability.peer_record.class = NatClass::Unknown);
     tokio::task::yield_now().await;
     assert!(!node.is_client());
 }

@@ -12,7 +12,7 @@ use crab_nat::{
 use super::route::{Granted, Route};
 
 /// The router is one hop away, so the timeouts are short: 250, 500 and 1000 ms.
-const PATIENCE: TimeoutConfig = TimeoutConfig {
+const TIMEOUTS: TimeoutConfig = TimeoutConfig {
     initial_timeout: Duration::from_millis(250),
     max_retries: 2,
     max_retry_timeout: Some(Duration::from_secs(1)),
@@ -86,10 +86,10 @@ impl PcpMapping {
     }
 
     async fn granted(&self) -> Result<Granted, String> {
-        let (ip, by): (IpAddr, _) = match self.mapping.mapping_type() {
+        let (ip, protocol): (IpAddr, _) = match self.mapping.mapping_type() {
             PortMappingType::Pcp { external_ip, .. } => (external_ip.to_canonical(), "PCP"),
             PortMappingType::NatPmp => {
-                let asked = natpmp::external_address(self.mapping.gateway(), Some(PATIENCE));
+                let asked = natpmp::external_address(self.mapping.gateway(), Some(TIMEOUTS));
                 let ip = asked.await.map_err(|why| format!("NAT-PMP: {why}"))?;
                 (ip.into(), "NAT-PMP")
             }
@@ -97,7 +97,7 @@ impl PcpMapping {
         Ok(Granted {
             external: SocketAddr::new(ip, self.mapping.external_port().get()),
             lifetime: Duration::from_secs(u64::from(self.mapping.lifetime())),
-            by,
+            protocol,
         })
     }
 }
@@ -106,6 +106,6 @@ fn options(external: NonZeroU16, lifetime: Duration) -> PortMappingOptions {
     PortMappingOptions {
         external_port: Some(external),
         lifetime_seconds: u32::try_from(lifetime.as_secs()).ok(),
-        timeout_config: Some(PATIENCE),
+        timeout_config: Some(TIMEOUTS),
     }
 }

@@ -10,7 +10,7 @@ pub(super) struct Granted {
     pub(super) external: SocketAddr,
     pub(super) lifetime: Duration,
     /// The protocol, for the log.
-    pub(super) by: &'static str,
+    pub(super) protocol: &'static str,
 }
 
 /// The default route: the router, and the address of this machine towards it.
@@ -28,17 +28,17 @@ pub(super) struct Route {
 const SSDP: (Ipv4Addr, u16) = (Ipv4Addr::new(239, 255, 255, 250), 1900);
 
 impl Route {
-    /// Reads the routing table. `listens` is the address that the node listens at, if it is a single one.
-    pub(super) async fn find(listens: Option<Ipv4Addr>) -> Result<Self, String> {
+    /// Reads the routing table. `listen_ip` is the address that the node listens at, if it is a single one.
+    pub(super) async fn find(listen_ip: Option<Ipv4Addr>) -> Result<Self, String> {
         let found = tokio::task::spawn_blocking(default_gateway).await;
         let gateway = found
             .ok()
             .flatten()
             .ok_or("no default route has a router with an IPv4 address")?;
         let own = source_towards(gateway).ok_or("the interface of the default route has no IPv4 address")?;
-        match listens {
-            Some(listens) if listens != own => Err(format!(
-                "the node listens only at {listens}, but the router knows this machine as {own}"
+        match listen_ip {
+            Some(listen_ip) if listen_ip != own => Err(format!(
+                "the node listens only at {listen_ip}, but the router knows this machine as {own}"
             )),
             _ if !is_behind_nat(own) => Err(format!("{own} is a public address")),
             _ => Ok(Self {

@@ -12,7 +12,7 @@ use super::route::{Granted, Route};
 use super::upnp::{Device, UpnpMapping};
 
 /// Timeout for removing the mapping from the router of a former network, which is probably unreachable.
-const PARTING: Duration = Duration::from_secs(1);
+const FORMER_ROUTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A router that can forward a port.
 pub(super) trait Router: Send + 'static {
@@ -28,33 +28,33 @@ pub(super) trait Router: Send + 'static {
 
     /// Called after a sleep or a change of network. Returns whether the router is the same, so that the mapping can be
     /// renewed; otherwise tries for a second to remove it.
-    fn moved(&mut self) -> impl Future<Output = bool> + Send;
+    fn network_changed(&mut self) -> impl Future<Output = bool> + Send;
 
     /// Drops a mapping that has expired or belongs to another network.
-    fn forget(&mut self);
+    fn discard(&mut self);
 }
 
 /// The router of the default route, asked by PCP or NAT-PMP, and by UPnP if it supports neither.
 #[derive(Debug, Default)]
-pub(super) struct HomeRouter {
-    listens: Option<Ipv4Addr>,
+pub(super) struct DefaultRouter {
+    listen_ip: Option<Ipv4Addr>,
     /// Set only by tests.
     route: Option<Route>,
     /// The granted mapping, with the route at that time.
-    held: Option<(Route, Held)>,
+    mapping: Option<(Route, Mapping)>,
 }
 
 #[derive(Debug)]
-enum Held {
+enum Mapping {
     Pcp(PcpMapping),
     Upnp(UpnpMapping),
 }
 
-impl HomeRouter {
-    /// The router of the default route. `listens` is the address that the node listens at, if it is a single one.
-    pub(super) fn new(listens: Option<Ipv4Addr>) -> Self {
+impl DefaultRouter {
+    /// The router of the default route. `listen_ip` is the address that the node listens at, if it is a single one.
+    pub(super) fn new(listen_ip: Option<Ipv4Addr>) -> Self {
         Self {
-            listens,
+            listen_ip,
             ..Self::default()
         }
     }
@@ -76,7 +76,7 @@ impl HomeRouter {
     async fn find(&self) -> Result<Route, String> {
         match &self.route {
             Some(route) => Ok(route.clone()),
-            None => Route::find(self.listens).await,
+            None => Route::find(self.listen_ip).await,
         }
     }
 
@@ -93,7 +93,7 @@ impl HomeRouter {
                 biased;
                 mapped = &mut pcp => match mapped {
                     Ok((mapping, granted)) => {
-                        self.held = Some((route.clone(), Held::Pcp(mapping)));
+                        self.mapping = Some((route.clone(), Mapping::Pcp(mapping)));
                         return Ok(granted);
                     }
                     Err(why) => break why,
@@ -111,7 +111,7 @@ impl HomeRouter {
         };
         match mapped {
             Ok((mapping, granted)) => {
-                self.held = Some((route.clone(), Held::Upnp(mapping)));
+                self.mapping = Some((route.clone(), Mapping::Upnp(mapping)));
                 Ok(granted)
             }
             Err(why) => Err(format!("{refused}; {why}")),
@@ -119,19 +119,19 @@ impl HomeRouter {
     }
 }
 
-impl Router for HomeRouter {
+impl Router for DefaultRouter {
     async fn map(&mut self, port: NonZeroU16, lifetime: Duration) -> Result<Granted, String> {
-        match &mut self.held {
-            Some((_, Held::Pcp(mapping))) => mapping.renew().await,
-            Some((_, Held::Upnp(mapping))) => mapping.renew(lifetime).await,
+        match &mut self.mapping {
+            Some((_, Mapping::Pcp(mapping))) => mapping.renew().await,
+            Some((_, Mapping::Upnp(mapping))) => mapping.renew(lifetime).await,
             None => self.ask(port, lifetime).await,
         }
     }
 
     async fn unmap(&mut self) {
-        match self.held.take() {
-            Some((_, Held::Pcp(mapping))) => mapping.remove().await,
-            Some((_, Held::Upnp(mapping))) => mapping.remove().await,
+        match self.mapping.take() {
+            Some((_, Mapping::Pcp(mapping))) => mapping.remove().await,
+            Some((_, Mapping::Upnp(mapping))) => mapping.remove().await,
             None => {}
         }
     }
@@ -139,21 +139,21 @@ impl Router for HomeRouter {
     /// A PCP mapping can be renewed only with its nonce: the router refuses another one until the mapping expires (RFC
     /// 6887, section 11.3). So the mapping is kept if gateway and own address are unchanged, or still unknown, as just
     /// after a sleep: their appearance counts as another move.
-    async fn moved(&mut self) -> bool {
-        let Some((granted_at, _)) = &self.held else {
+    async fn network_changed(&mut self) -> bool {
+        let Some((granted_at, _)) = &self.mapping else {
             return false;
         };
-        let stays = match self.find().await {
+        let is_same_router = match self.find().await {
             Ok(route) => (route.gateway, route.own) == (granted_at.gateway, granted_at.own),
             Err(_) => true,
         };
-        if !stays && timeout(PARTING, self.unmap()).await.is_err() {
+        if !is_same_router && timeout(FORMER_ROUTER_TIMEOUT, self.unmap()).await.is_err() {
             tracing::debug!("the former router did not remove the mapping, which will expire");
         }
-        stays
+        is_same_router
     }
 
-    fn forget(&mut self) {
-        self.held = None;
+    fn discard(&mut self) {
+        self.mapping = None;
     }
 }

@@ -8,23 +8,23 @@ use kad_core::Instant;
 pub(super) const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
 /// Shorter lifetimes count as this one, or the router could cause constant renewals.
-const SHORTEST: Duration = Duration::from_secs(120);
+const MIN_LIFETIME: Duration = Duration::from_secs(120);
 
 /// The shortest pause between two renewals (RFC 6887, section 11.2.1).
-const LEAST_PAUSE: Duration = Duration::from_secs(4);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The pause after the first refusal; it doubles up to [`LONGEST_PAUSE`], as most routers that refuse always do.
-const FIRST_PAUSE: Duration = Duration::from_secs(60);
+/// The pause after the first refusal; it doubles up to [`MAX_RETRY_DELAY`], as most routers that refuse always do.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// The longest pause: the user may enable port mapping in the router's settings, and should not wait for a day.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The schedule of one mapping.
 #[derive(Debug)]
 pub(super) struct Schedule {
     due: Instant,
     /// When the granted mapping expires.
-    until: Option<Instant>,
+    expiry: Option<Instant>,
     pause: Duration,
 }
 
@@ -33,8 +33,8 @@ impl Schedule {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             due: now,
-            until: None,
-            pause: FIRST_PAUSE,
+            expiry: None,
+            pause: MIN_RETRY_DELAY,
         }
     }
 
@@ -45,24 +45,24 @@ impl Schedule {
 
     /// The router has granted or renewed the mapping.
     pub(super) fn granted(&mut self, now: Instant, lifetime: Duration) {
-        let lifetime = lifetime.clamp(SHORTEST, LIFETIME);
+        let lifetime = lifetime.clamp(MIN_LIFETIME, LIFETIME);
         *self = Self {
             due: now + lifetime / 2,
-            until: Some(now + lifetime),
-            pause: FIRST_PAUSE,
+            expiry: Some(now + lifetime),
+            pause: MIN_RETRY_DELAY,
         };
     }
 
     /// The router has refused, or did not answer. Returns whether the last granted mapping is still valid.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
-        let left = self.until.map_or(Duration::ZERO, |until| until.since(now));
-        if left < LEAST_PAUSE {
-            self.until = None;
+        let left = self.expiry.map_or(Duration::ZERO, |expiry| expiry.since(now));
+        if left < MIN_RENEWAL_INTERVAL {
+            self.expiry = None;
             self.due = now + self.pause;
-            self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+            self.pause = (self.pause * 2).min(MAX_RETRY_DELAY);
             return false;
         }
-        self.due = now + (left / 2).max(LEAST_PAUSE);
+        self.due = now + (left / 2).max(MIN_RENEWAL_INTERVAL);
         true
     }
 
@@ -72,7 +72,7 @@ impl Schedule {
     }
 
     /// The machine is in another network: the old mapping is void, and a new request is due now.
-    pub(super) fn start_over(&mut self, now: Instant) {
+    pub(super) fn reset(&mut self, now: Instant) {
         *self = Self::new(now);
     }
 }
@@ -107,7 +107,7 @@ mod tests {
             attempts += 1;
             if !schedule.refused(now) {
                 assert!(now <= at(7200) && now > at(7190), "{now:?}");
-                assert_eq!(schedule.due(), now + FIRST_PAUSE);
+                assert_eq!(schedule.due(), now + MIN_RETRY_DELAY);
                 break;
             }
         }
@@ -124,7 +124,7 @@ mod tests {
             pauses.push(schedule.due().since(now).as_secs());
         }
         assert_eq!(pauses, [60, 120, 240, 480, 960, 1920, 3600, 3600, 3600]);
-        schedule.start_over(at(100));
+        schedule.reset(at(100));
         assert_eq!(schedule.due(), at(100));
     }
 
@@ -140,8 +140,8 @@ mod tests {
                     Some(secs) => schedule.granted(now, Duration::from_secs(secs)),
                     None => { schedule.refused(now); }
                 }
-                prop_assert!(schedule.due().since(now) >= LEAST_PAUSE);
-                prop_assert!(schedule.due().since(now) <= LONGEST_PAUSE);
+                prop_assert!(schedule.due().since(now) >= MIN_RENEWAL_INTERVAL);
+                prop_assert!(schedule.due().since(now) <= MAX_RETRY_DELAY);
             }
         }
     }

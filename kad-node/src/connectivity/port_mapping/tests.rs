@@ -11,19 +11,19 @@ use std::time::Duration;
 use kad_net::wire::Scope;
 use tokio::sync::{mpsc, watch};
 
-use self::gateway::{Gateway, Speaks};
+use self::gateway::{Gateway, Protocol};
 use super::route::{Granted, Route};
-use super::router::{HomeRouter, Router};
-use super::{PortMapping, Wanted};
+use super::router::{DefaultRouter, Router};
+use super::{LocalPort, PortMapping};
 
 const PORT: NonZeroU16 = NonZeroU16::new(4001).unwrap();
 
 /// Calls to a router, with the seconds since the start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Done {
+enum Call {
     Mapped(u64),
     Unmapped,
-    Forgotten,
+    Discarded,
 }
 
 /// A router with scripted answers.
@@ -31,59 +31,59 @@ struct Scripted {
     began: tokio::time::Instant,
     answer: Arc<Mutex<Result<Granted, String>>>,
     /// Whether the machine is behind the same router after a move.
-    stays: Arc<AtomicBool>,
-    done: mpsc::Sender<Done>,
+    is_same_router: Arc<AtomicBool>,
+    done: mpsc::Sender<Call>,
 }
 
 impl Router for Scripted {
     async fn map(&mut self, _: NonZeroU16, _: Duration) -> Result<Granted, String> {
-        let _ = self.done.try_send(Done::Mapped(self.began.elapsed().as_secs()));
+        let _ = self.done.try_send(Call::Mapped(self.began.elapsed().as_secs()));
         self.answer.lock().unwrap().clone()
     }
 
     async fn unmap(&mut self) {
-        let _ = self.done.try_send(Done::Unmapped);
+        let _ = self.done.try_send(Call::Unmapped);
     }
 
-    async fn moved(&mut self) -> bool {
-        self.stays.load(Ordering::Relaxed)
+    async fn network_changed(&mut self) -> bool {
+        self.is_same_router.load(Ordering::Relaxed)
     }
 
-    fn forget(&mut self) {
-        let _ = self.done.try_send(Done::Forgotten);
+    fn discard(&mut self) {
+        let _ = self.done.try_send(Call::Discarded);
     }
 }
 
-struct Bench {
+struct Fixture {
     mapping: PortMapping,
     answer: Arc<Mutex<Result<Granted, String>>>,
-    stays: Arc<AtomicBool>,
-    done: mpsc::Receiver<Done>,
+    is_same_router: Arc<AtomicBool>,
+    done: mpsc::Receiver<Call>,
     network: watch::Sender<u64>,
 }
 
-impl Bench {
+impl Fixture {
     fn new(answer: Result<Granted, String>) -> Self {
         let answer = Arc::new(Mutex::new(answer));
         let (done, doing) = mpsc::channel(64);
         let (network, changes) = watch::channel(0);
-        let stays = Arc::new(AtomicBool::new(false));
+        let is_same_router = Arc::new(AtomicBool::new(false));
         let router = Scripted {
             began: tokio::time::Instant::now(),
             answer: answer.clone(),
-            stays: stays.clone(),
+            is_same_router: is_same_router.clone(),
             done,
         };
         Self {
             mapping: PortMapping::with(router, PORT, changes),
             answer,
-            stays,
+            is_same_router,
             done: doing,
             network,
         }
     }
 
-    async fn next(&mut self) -> Done {
+    async fn next(&mut self) -> Call {
         self.done.recv().await.unwrap()
     }
 
@@ -96,25 +96,25 @@ fn granted(external: &str, secs: u64) -> Result<Granted, String> {
     Ok(Granted {
         external: external.parse().unwrap(),
         lifetime: Duration::from_secs(secs),
-        by: "a script",
+        protocol: "a script",
     })
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_mapping_is_renewed_while_the_node_runs_and_removed_at_shutdown() {
-    let mut bench = Bench::new(granted("8.8.8.8:4001", 7200));
+    let mut fixture = Fixture::new(granted("8.8.8.8:4001", 7200));
     for secs in [0, 3600, 7200] {
-        assert_eq!(bench.next().await, Done::Mapped(secs));
+        assert_eq!(fixture.next().await, Call::Mapped(secs));
     }
-    let mut mapped = bench.mapping.mapped();
+    let mut mapped = fixture.mapping.mapped();
     assert_eq!(*mapped.borrow_and_update(), Some("8.8.8.8:4001".parse().unwrap()));
     // A changed external port is reported.
-    *bench.answer.lock().unwrap() = granted("8.8.8.8:4002", 7200);
+    *fixture.answer.lock().unwrap() = granted("8.8.8.8:4002", 7200);
     mapped.changed().await.unwrap();
     assert_eq!(*mapped.borrow(), Some("8.8.8.8:4002".parse().unwrap()));
-    assert_eq!(bench.next().await, Done::Mapped(10_800));
-    bench.mapping.close().await;
-    assert_eq!(bench.done.recv().await, Some(Done::Unmapped));
+    assert_eq!(fixture.next().await, Call::Mapped(10_800));
+    fixture.mapping.close().await;
+    assert_eq!(fixture.done.recv().await, Some(Call::Unmapped));
     assert_eq!(*mapped.borrow_and_update(), None);
 }
 
@@ -126,72 +126,72 @@ async fn a_mapping_with_a_private_external_address_is_removed() {
         "[fd00::1]:4001",
         "0.0.0.0:4001",
     ] {
-        let mut bench = Bench::new(granted(external, 7200));
-        assert_eq!(bench.next().await, Done::Mapped(0), "{external}");
-        assert_eq!(bench.next().await, Done::Unmapped, "{external}");
-        assert_eq!(bench.next().await, Done::Forgotten, "{external}");
-        assert_eq!(bench.mapped(), None, "{external}");
+        let mut fixture = Fixture::new(granted(external, 7200));
+        assert_eq!(fixture.next().await, Call::Mapped(0), "{external}");
+        assert_eq!(fixture.next().await, Call::Unmapped, "{external}");
+        assert_eq!(fixture.next().await, Call::Discarded, "{external}");
+        assert_eq!(fixture.mapped(), None, "{external}");
         // The pause is the same as after a refusal.
-        assert_eq!(bench.next().await, Done::Mapped(60), "{external}");
+        assert_eq!(fixture.next().await, Call::Mapped(60), "{external}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_mapping_is_dropped_after_a_change_of_network() {
-    let mut bench = Bench::new(granted("8.8.8.8:4001", 7200));
-    assert_eq!(bench.next().await, Done::Mapped(0));
-    let mut mapped = bench.mapping.mapped();
+    let mut fixture = Fixture::new(granted("8.8.8.8:4001", 7200));
+    assert_eq!(fixture.next().await, Call::Mapped(0));
+    let mut mapped = fixture.mapping.mapped();
     mapped.wait_for(Option::is_some).await.unwrap();
-    *bench.answer.lock().unwrap() = Err("there is no router".to_owned());
-    bench.network.send_replace(1);
-    assert_eq!(bench.next().await, Done::Forgotten);
-    assert_eq!(bench.next().await, Done::Mapped(0));
+    *fixture.answer.lock().unwrap() = Err("there is no router".to_owned());
+    fixture.network.send_replace(1);
+    assert_eq!(fixture.next().await, Call::Discarded);
+    assert_eq!(fixture.next().await, Call::Mapped(0));
     mapped.wait_for(Option::is_none).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn after_a_sleep_behind_the_same_router_the_mapping_is_renewed() {
-    let mut bench = Bench::new(granted("8.8.8.8:4001", 7200));
-    assert_eq!(bench.next().await, Done::Mapped(0));
-    let mut mapped = bench.mapping.mapped();
+    let mut fixture = Fixture::new(granted("8.8.8.8:4001", 7200));
+    assert_eq!(fixture.next().await, Call::Mapped(0));
+    let mut mapped = fixture.mapping.mapped();
     mapped.wait_for(Option::is_some).await.unwrap();
-    bench.stays.store(true, Ordering::Relaxed);
-    bench.network.send_replace(1);
+    fixture.is_same_router.store(true, Ordering::Relaxed);
+    fixture.network.send_replace(1);
     // The mapping is not dropped in between, and its lifetime starts again.
-    assert_eq!(bench.next().await, Done::Mapped(0));
-    assert_eq!(bench.next().await, Done::Mapped(3600));
-    assert!(bench.mapped().is_some());
+    assert_eq!(fixture.next().await, Call::Mapped(0));
+    assert_eq!(fixture.next().await, Call::Mapped(3600));
+    assert!(fixture.mapped().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_mapping_that_cannot_be_renewed_is_reported_until_it_expires() {
-    let mut bench = Bench::new(granted("8.8.8.8:4001", 600));
-    assert_eq!(bench.next().await, Done::Mapped(0));
-    *bench.answer.lock().unwrap() = Err("it is off".to_owned());
-    assert_eq!(bench.next().await, Done::Mapped(300));
-    assert_eq!(bench.next().await, Done::Mapped(450));
-    assert!(bench.mapped().is_some());
+    let mut fixture = Fixture::new(granted("8.8.8.8:4001", 600));
+    assert_eq!(fixture.next().await, Call::Mapped(0));
+    *fixture.answer.lock().unwrap() = Err("it is off".to_owned());
+    assert_eq!(fixture.next().await, Call::Mapped(300));
+    assert_eq!(fixture.next().await, Call::Mapped(450));
+    assert!(fixture.mapped().is_some());
     let mut last = 450;
     loop {
-        match bench.next().await {
-            Done::Mapped(secs) => last = secs,
-            done => break assert_eq!(done, Done::Forgotten),
+        match fixture.next().await {
+            Call::Mapped(secs) => last = secs,
+            done => break assert_eq!(done, Call::Discarded),
         }
     }
     assert!((590..=600).contains(&last), "{last}");
-    assert_eq!(bench.mapped(), None);
+    assert_eq!(fixture.mapped(), None);
 }
 
-async fn asked(speaks: Speaks) -> (Gateway, HomeRouter, Result<Granted, String>) {
-    let gateway = Gateway::start(speaks).await;
-    let mut router = HomeRouter::at(gateway.route());
+async fn asked(protocol: Protocol) -> (Gateway, DefaultRouter, Result<Granted, String>) {
+    let gateway = Gateway::start(protocol).await;
+    let mut router = DefaultRouter::at(gateway.route());
     let answer = router.map(PORT, Duration::from_secs(7200)).await;
     (gateway, router, answer)
 }
 
 #[tokio::test]
 async fn a_pcp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Speaks::Pcp).await;
+    let (gateway, mut router, answer) = asked(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
     assert_eq!(gateway.mapped(), [4001]);
     assert_eq!(
@@ -205,16 +205,16 @@ async fn a_pcp_mapping_is_granted_renewed_and_removed() {
 
 #[tokio::test]
 async fn after_a_move_a_pcp_mapping_is_renewed_with_its_nonce_or_removed() {
-    let (gateway, mut router, answer) = asked(Speaks::Pcp).await;
+    let (gateway, mut router, answer) = asked(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
     // After a sleep behind the same router, which refuses other nonces.
-    assert!(router.moved().await);
+    assert!(router.network_changed().await);
     let again = router.map(PORT, Duration::from_secs(7200)).await;
     assert_eq!(again, gateway.granted("PCP", 3600));
     // In another network, from which the first router still answers.
-    let other = Gateway::start(Speaks::Pcp).await;
+    let other = Gateway::start(Protocol::Pcp).await;
     router.move_to(other.route());
-    assert!(!router.moved().await);
+    assert!(!router.network_changed().await);
     assert!(gateway.mapped().is_empty());
     let elsewhere = router.map(PORT, Duration::from_secs(7200)).await;
     assert_eq!(elsewhere, other.granted("PCP", 3600));
@@ -223,7 +223,7 @@ async fn after_a_move_a_pcp_mapping_is_renewed_with_its_nonce_or_removed() {
 
 #[tokio::test]
 async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Speaks::NatPmp).await;
+    let (gateway, mut router, answer) = asked(Protocol::NatPmp).await;
     assert_eq!(answer, gateway.granted("NAT-PMP", 3600));
     assert_eq!(
         router.map(PORT, Duration::from_secs(7200)).await,
@@ -236,7 +236,7 @@ async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
 
 #[tokio::test]
 async fn a_upnp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Speaks::Upnp).await;
+    let (gateway, mut router, answer) = asked(Protocol::Upnp).await;
     assert_eq!(answer, gateway.granted("UPnP", 7200));
     assert_eq!(
         router.map(PORT, Duration::from_secs(7200)).await,
@@ -255,7 +255,7 @@ async fn without_an_answer_the_error_names_all_protocols() {
         ssdp: "127.93.1.1:1900".parse().unwrap(),
         trusted: Vec::new(),
     };
-    let why = HomeRouter::at(route)
+    let why = DefaultRouter::at(route)
         .map(PORT, Duration::from_secs(7200))
         .await
         .unwrap_err();
@@ -272,7 +272,7 @@ fn a_mapping_is_requested_only_behind_a_nat() {
         let bound: Vec<SocketAddr> = (asked.iter())
             .map(|asked| SocketAddr::new(asked.ip(), 4001))
             .collect();
-        Wanted::of(&asked, &bound, scope).map(|wanted| (wanted.port.get(), wanted.listens))
+        LocalPort::of(&asked, &bound, scope).map(|wanted| (wanted.port.get(), wanted.listen_ip))
     };
     let home = Ipv4Addr::new(192, 168, 1, 7);
     assert_eq!(of(&["0.0.0.0:0"], Scope::Global), Some((4001, None)));

@@ -12,7 +12,7 @@ use super::route::{Granted, Route};
 
 /// Timeout of a search: devices may take up to two seconds to answer (UPnP Device Architecture, section 1.3.2: MX), and
 /// then send their description over HTTP.
-const SEARCH: Duration = Duration::from_secs(4);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The description of the mapping in the router's user interface.
 const DESCRIPTION: &str = "nautilus-kad";
@@ -26,8 +26,8 @@ impl Device {
         let mut options = SearchOptions::default();
         options.bind_addr = SocketAddr::new(route.own.into(), 0);
         options.broadcast_address = route.ssdp;
-        options.timeout = Some(SEARCH);
-        options.single_search_timeout = Some(SEARCH);
+        options.timeout = Some(SEARCH_TIMEOUT);
+        options.single_search_timeout = Some(SEARCH_TIMEOUT);
         options.allowed_gateway_ips.clone_from(&route.trusted);
         let found = search_gateway(options).await;
         found.map(Self).map_err(|why| format!("UPnP: {why}"))
@@ -116,7 +116,7 @@ impl UpnpMapping {
         Ok(Granted {
             external: SocketAddr::new(ip, self.external),
             lifetime,
-            by: "UPnP",
+            protocol: "UPnP",
         })
     }
 }

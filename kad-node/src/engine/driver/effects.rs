@@ -24,7 +24,7 @@ use crate::peer::identify_at;
 use crate::storage::policy::Policy;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
-const OWN_ID_EVERY: Duration = Duration::from_secs(60);
+const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
 
 impl<T: Transport> Driver<T> {
     pub(super) fn drain(&mut self, now: Now) {
@@ -114,9 +114,9 @@ impl<T: Transport> Driver<T> {
             }
             StoreOp::Due(asked) => {
                 let (reader, renewing) = (self.parts.reader.clone(), self.renewing(now.unix));
-                let damaged = self.damaged();
+                let on_damage = self.on_damage();
                 self.read(id, None, move || {
-                    let mut reply = answer::due(&reader, &renewing.rules, &asked, now.unix, damaged)?;
+                    let mut reply = answer::due(&reader, &renewing.rules, &asked, now.unix, on_damage)?;
                     if let StoreReply::Due(due) = &mut reply {
                         due.iter_mut().for_each(|due| renewing.renew(due));
                     }
@@ -142,11 +142,11 @@ impl<T: Transport> Driver<T> {
             }
             op => {
                 let (reader, rules) = (self.parts.reader.clone(), *self.parts.codec.rules());
-                let damaged = self.damaged();
+                let on_damage = self.on_damage();
                 let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
-                let limit = is_page.then(|| self.pages.clone());
+                let limit = is_page.then(|| self.page_reads.clone());
                 self.read(id, limit, move || {
-                    answer::read(&reader, &op, &rules, now.unix, damaged)
+                    answer::read(&reader, &op, &rules, now.unix, on_damage)
                 });
             }
         }
@@ -172,7 +172,7 @@ impl<T: Transport> Driver<T> {
     /// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next comparison with
     /// other nodes fetches them again. Records that only break the network's rules stay: the clock may be wrong, or the
     /// store may belong to another network.
-    fn damaged(&self) -> impl FnMut(&Slot, Damage) + Send + use<T> {
+    fn on_damage(&self) -> impl FnMut(&Slot, Damage) + Send + use<T> {
         let storage = self.parts.storage.clone();
         move |slot, damage| {
             tracing::error!(key = %slot.key, %damage, "a stored record is damaged; it is ignored");
@@ -265,7 +265,9 @@ impl<T: Transport> Driver<T> {
                 tracing::info!("this machine's clock agrees with those of its contacts again");
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
-            Event::ContactMoved { ref from, ref to } => self.check_move(from.clone(), to.address.clone()),
+            Event::ContactMoved { ref from, ref to } => {
+                self.check_former_address(from.clone(), to.address.clone())
+            }
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
         }
@@ -277,8 +279,8 @@ impl<T: Transport> Driver<T> {
 impl<T: Transport> Driver<T> {
     /// Dials the former address of a contact that was seen at another one. If it still answers there, it has several
     /// addresses, or a second node uses its key: the contact keeps its address.
-    fn check_move(&self, contact: Contact<T::Address>, not_at: T::Address) {
-        let Ok(permit) = self.checks.clone().try_acquire_owned() else {
+    fn check_former_address(&self, contact: Contact<T::Address>, not_at: T::Address) {
+        let Ok(permit) = self.address_checks.clone().try_acquire_owned() else {
             return;
         };
         tracing::debug!(id = %contact.id, from = %contact.address, to = %not_at, "a contact has moved");
@@ -302,7 +304,7 @@ impl<T: Transport> Driver<T> {
         let now = Instant::now();
         if self
             .own_id_dialled
-            .is_some_and(|last| now.duration_since(last) < OWN_ID_EVERY)
+            .is_some_and(|last| now.duration_since(last) < OWN_ID_DIAL_INTERVAL)
         {
             return;
         }
@@ -312,13 +314,13 @@ impl<T: Transport> Driver<T> {
     }
 
     fn remember(&self, contact: Contact<T::Address>) {
-        let Ok(mut remembered) = self.parts.remembered.lock() else {
+        let Ok(mut recent_contacts) = self.parts.recent_contacts.lock() else {
             return;
         };
-        remembered.retain(|known| known.id != contact.id);
-        remembered.push_back(contact);
-        while remembered.len() > MAX_SEEDS {
-            remembered.pop_front();
+        recent_contacts.retain(|known| known.id != contact.id);
+        recent_contacts.push_back(contact);
+        while recent_contacts.len() > MAX_SEEDS {
+            recent_contacts.pop_front();
         }
     }
 

@@ -15,7 +15,7 @@ use crate::builder::Assembly;
 use crate::{Builder, Node};
 
 /// Timeout, long enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Servers of a network so small that a joining node contacts all of them.
 const SERVERS: u8 = 11;
@@ -45,13 +45,13 @@ fn transport(n: u8, role: RoleChoice) -> Arc<QuicTransport> {
 }
 
 async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
-    let presence = Reachability::follow(transport.reach().network_report());
+    let reachability = Reachability::follow(transport.reach().network_report());
     let builder = builder.network("proof").scope(Scope::Any);
     let assembly = Assembly {
         keypair: key(n),
         transport: transport.clone(),
         files: None,
-        presence: Some(presence),
+        reachability: Some(reachability),
         sockets: None,
     };
     builder.assemble(assembly).await.unwrap()
@@ -72,7 +72,7 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
         }
     }
     // Waits until each has greeted the nodes that it dialled, which makes them available for probes.
-    let end = tokio::time::Instant::now() + PATIENCE;
+    let end = tokio::time::Instant::now() + TIMEOUT;
     while transports.iter().any(|one| one.quic_stats().reach_requests < 5) {
         assert!(tokio::time::Instant::now() < end, "greetings are missing");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -94,9 +94,14 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
     (transports, nodes)
 }
 
-async fn newcomer(n: u8, transport: &Arc<QuicTransport>, way_in: &QuicTransport, within: Duration) -> Node {
-    let mut builder = Builder::default().bootstrap(way_in.local().address.sockets()[0]);
-    builder.proof_within = within;
+async fn newcomer(
+    n: u8,
+    transport: &Arc<QuicTransport>,
+    bootstrap: &QuicTransport,
+    within: Duration,
+) -> Node {
+    let mut builder = Builder::default().bootstrap(bootstrap.local().address.sockets()[0]);
+    builder.reachability_timeout = within;
     node(n, transport, builder).await
 }
 
@@ -104,10 +109,10 @@ async fn newcomer(n: u8, transport: &Arc<QuicTransport>, way_in: &QuicTransport,
 async fn a_reachable_node_becomes_a_server_although_joining_contacts_all_others() {
     let (transports, nodes) = network(60).await;
     let transport = transport(90, RoleChoice::Auto);
-    let newcomer = newcomer(90, &transport, &transports[0], PATIENCE).await;
+    let newcomer = newcomer(90, &transport, &transports[0], TIMEOUT).await;
     newcomer.joined().await.unwrap();
     let mut role = newcomer.role();
-    let is_server = tokio::time::timeout(PATIENCE, role.wait_for(|role| *role == Role::Server)).await;
+    let is_server = tokio::time::timeout(TIMEOUT, role.wait_for(|role| *role == Role::Server)).await;
     assert!(is_server.is_ok(), "still a client: {:?}", transport.reach());
     drop(nodes);
 }
@@ -131,21 +136,21 @@ async fn a_node_without_a_proof_joins_after_the_timeout_in_client_mode() {
 }
 
 /// A joining node in virtual time, with others that it can contact.
-struct Bench {
+struct Fixture {
     sender: watch::Sender<Reachability<SocketAddr>>,
     own: MemoryTransport,
     others: Vec<Contact<SocketAddr>>,
-    _there: Vec<MemoryTransport>,
+    _transports: Vec<MemoryTransport>,
 }
 
-impl Bench {
-    fn new() -> (Self, Proof<SocketAddr>) {
+impl Fixture {
+    fn new() -> (Self, ReachabilityCheck<SocketAddr>) {
         let network = Network::new(1, Conditions::default());
         let address = |n: u8| SocketAddr::from(([10, 0, n, 1], 4000));
-        let there: Vec<_> = (2..22)
+        let transports: Vec<_> = (2..22)
             .map(|n| network.join(key(n).node_id(), address(n)))
             .collect();
-        let (sender, presence) = watch::channel(Reachability {
+        let (sender, reachability) = watch::channel(Reachability {
             role: Role::Client,
             probe_progress: ProbeProgress::Unclear,
             peer_record: PeerRecord::default(),
@@ -154,86 +159,91 @@ impl Bench {
             NetworkId::new("proof", &Parameters::default()),
             &Parameters::default(),
         );
-        let proof = Proof {
-            presence,
+        let proof = ReachabilityCheck {
+            reachability,
             codec: Codec::new(rules, Scope::Any),
-            within: PROOF_WITHIN,
+            within: CHECK_TIMEOUT,
         };
-        let bench = Self {
+        let fixture = Self {
             sender,
             own: network.join(key(1).node_id(), address(1)),
-            others: there.iter().map(Transport::local).collect(),
-            _there: there,
+            others: transports.iter().map(Transport::local).collect(),
+            _transports: transports,
         };
-        (bench, proof)
+        (fixture, proof)
     }
 
     fn probe_progress(&self, probe_progress: ProbeProgress) {
         self.sender
-            .send_modify(|presence| presence.probe_progress = probe_progress);
+            .send_modify(|reachability| reachability.probe_progress = probe_progress);
     }
 
     fn proven(&self) {
-        self.sender.send_modify(|presence| presence.role = Role::Server);
+        self.sender
+            .send_modify(|reachability| reachability.role = Role::Server);
     }
 
     /// Waits for a proof after two dials. Returns whether it came, the seconds until then, and further dials.
-    async fn wait(&self, proof: Proof<SocketAddr>) -> (bool, u64, usize) {
+    async fn wait(&self, proof: ReachabilityCheck<SocketAddr>) -> (bool, u64, usize) {
         let began = Instant::now();
         let mut count = 0;
         let candidates = self.others.iter().cloned().inspect(|_| count += 1);
         let found = proof.wait(&self.own, candidates, 2, 2).await;
-        (matches!(found, Found::Proven), began.elapsed().as_secs(), count)
+        (
+            matches!(found, CheckResult::Proven),
+            began.elapsed().as_secs(),
+            count,
+        )
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_arriving_probes_a_node_joins_after_five_seconds() {
-    let (bench, proof) = Bench::new();
-    bench.probe_progress(ProbeProgress::Silent);
-    assert_eq!(bench.wait(proof).await, (false, 5, 2));
+    let (fixture, proof) = Fixture::new();
+    fixture.probe_progress(ProbeProgress::Silent);
+    assert_eq!(fixture.wait(proof).await, (false, 5, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_waits_longer_while_there_is_progress() {
     for probe_progress in [ProbeProgress::Heard, ProbeProgress::Asked] {
-        let (bench, proof) = Bench::new();
-        bench.probe_progress(probe_progress);
+        let (fixture, proof) = Fixture::new();
+        fixture.probe_progress(probe_progress);
         let proven = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
-            bench.proven();
+            fixture.proven();
         };
-        assert_eq!(tokio::join!(bench.wait(proof), proven).0, (true, 12, 2));
+        assert_eq!(tokio::join!(fixture.wait(proof), proven).0, (true, 12, 2));
         // Without further progress the wait ends.
-        let (bench, proof) = Bench::new();
-        bench.probe_progress(probe_progress);
+        let (fixture, proof) = Fixture::new();
+        fixture.probe_progress(probe_progress);
         let silent = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
-            bench.probe_progress(ProbeProgress::Silent);
+            fixture.probe_progress(ProbeProgress::Silent);
         };
-        assert_eq!(tokio::join!(bench.wait(proof), silent).0, (false, 12, 2));
+        assert_eq!(tokio::join!(fixture.wait(proof), silent).0, (false, 12, 2));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_helpers_one_more_node_is_contacted_each_second_up_to_eight() {
-    let (bench, proof) = Bench::new();
-    assert_eq!(bench.wait(proof).await, (false, 5, MAX_MET_BEFORE - 2));
+    let (fixture, proof) = Fixture::new();
+    assert_eq!(fixture.wait(proof).await, (false, 5, MAX_DIALS - 2));
 }
 
 #[test]
 fn enough_strangers_are_left_or_there_is_no_wait() {
     // Four nodes are contacted in a large network, and fewer in a small one.
-    assert_eq!(to_contact(1, 20), Some(3));
-    assert_eq!(to_contact(4, 20), Some(0));
-    assert_eq!(to_contact(12, 20), Some(0));
-    assert_eq!(to_contact(1, 5), Some(2));
-    assert_eq!(to_contact(1, 4), Some(1));
-    assert_eq!(to_contact(0, 5), Some(2));
+    assert_eq!(dial_count(1, 20), Some(3));
+    assert_eq!(dial_count(4, 20), Some(0));
+    assert_eq!(dial_count(12, 20), Some(0));
+    assert_eq!(dial_count(1, 5), Some(2));
+    assert_eq!(dial_count(1, 4), Some(1));
+    assert_eq!(dial_count(0, 5), Some(2));
     // With one contacted and three known nodes, there is one helper too few or one stranger too few.
-    assert_eq!(to_contact(1, 3), None);
-    assert_eq!(to_contact(4, 2), None);
-    assert_eq!(to_contact(0, 0), None);
+    assert_eq!(dial_count(1, 3), None);
+    assert_eq!(dial_count(4, 2), None);
+    assert_eq!(dial_count(0, 0), None);
 }
 
 #[test]
@@ -255,7 +265,7 @@ fn contacts_in_other_address_groups_come_first_and_then_other_hosts() {
         contact(9, "20.0.8.1:1"),
     ];
     let others = others(key(9).node_id(), &dialled, known);
-    let order: Vec<_> = spread(&dialled, others)
+    let order: Vec<_> = by_diversity(&dialled, others)
         .into_iter()
         .map(|contact| contact.id)
         .collect();

@@ -17,7 +17,7 @@ const EXTERNAL: Ipv4Addr = Ipv4Addr::new(8, 8, 8, 8);
 const LIFETIME: u32 = 3600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Speaks {
+pub(super) enum Protocol {
     Pcp,
     NatPmp,
     Upnp,
@@ -34,7 +34,7 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    pub(super) async fn start(speaks: Speaks) -> Self {
+    pub(super) async fn start(protocol: Protocol) -> Self {
         /// PCP has a fixed port, so each router needs an address of its own in 127/8.
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [high, low] = (std::process::id() as u16).to_be_bytes();
@@ -42,8 +42,8 @@ impl Gateway {
         let mapped = Mapped::default();
         let mut tasks = JoinSet::new();
         let mut ssdp = SocketAddr::from((ip, 1900));
-        match speaks {
-            Speaks::Pcp | Speaks::NatPmp => {
+        match protocol {
+            Protocol::Pcp | Protocol::NatPmp => {
                 let socket = UdpSocket::bind((ip, 5351)).await.unwrap();
                 let mapped = mapped.clone();
                 tasks.spawn(async move {
@@ -51,9 +51,9 @@ impl Gateway {
                     let mut nonces = BTreeMap::new();
                     loop {
                         let (length, from) = socket.recv_from(&mut bytes).await.unwrap();
-                        let answer = match (bytes[0], speaks) {
-                            (2, Speaks::Pcp) => pcp(&bytes[..length], &mapped, &mut nonces),
-                            (0, Speaks::NatPmp) => nat_pmp(&bytes[..length], &mapped),
+                        let answer = match (bytes[0], protocol) {
+                            (2, Protocol::Pcp) => pcp(&bytes[..length], &mapped, &mut nonces),
+                            (0, Protocol::NatPmp) => nat_pmp(&bytes[..length], &mapped),
                             // RFC 6886, section 3.5: unsupported version.
                             _ => vec![0, 128, 0, 1, 0, 0, 0, 9],
                         };
@@ -61,7 +61,7 @@ impl Gateway {
                     }
                 });
             }
-            Speaks::Upnp => {
+            Protocol::Upnp => {
                 let web = TcpListener::bind((ip, 0)).await.unwrap();
                 let location = format!("http://{}/root.xml", web.local_addr().unwrap());
                 let search = UdpSocket::bind((ip, 0)).await.unwrap();
@@ -105,11 +105,11 @@ impl Gateway {
         self.mapped.lock().unwrap().iter().copied().collect()
     }
 
-    pub(super) fn granted(&self, by: &'static str, secs: u64) -> Result<Granted, String> {
+    pub(super) fn granted(&self, protocol: &'static str, secs: u64) -> Result<Granted, String> {
         Ok(Granted {
             external: SocketAddr::from((EXTERNAL, 4001)),
             lifetime: Duration::from_secs(secs),
-            by,
+            protocol,
         })
     }
 }
