@@ -1,6 +1,7 @@
 //! Configures, assembles and stops a node.
 
 mod assemble;
+mod local_network;
 mod mainline;
 mod scope;
 mod shutdown;
@@ -24,16 +25,17 @@ use kad_store::store::Judge;
 use kad_store::{Backend, Limits};
 
 pub(crate) use self::assemble::Assembly;
+pub use self::local_network::Mdns;
+use self::local_network::Setting;
 use self::mainline::MainlineSettings;
 use self::scope::automatic_scope;
 use self::sockets::{Silence, Sockets, notifier};
 use crate::connectivity::join::CHECK_TIMEOUT;
-use crate::connectivity::local_network::Setting;
 use crate::connectivity::role::Reachability;
 use crate::connectivity::saved_contacts;
 use crate::storage::data_directory::DataDirectory;
 use crate::storage::policy::Registered;
-use crate::{DenyList, Mdns, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity};
+use crate::{DenyList, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, identity};
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";

@@ -2,13 +2,12 @@
 
 pub(crate) mod interfaces;
 pub(crate) mod join;
-pub(crate) mod local_network;
 #[cfg(feature = "mainline")]
 pub(crate) mod mainline;
 #[cfg(feature = "mdns")]
-mod mdns;
+pub(crate) mod mdns;
 pub(crate) mod peer_record;
 #[cfg(feature = "port-mapping")]
-mod port_mapping;
+pub(crate) mod port_mapping;
 pub(crate) mod role;
 pub(crate) mod saved_contacts;

@@ -85,8 +85,7 @@ mod peer;
 mod private;
 mod storage;
 
-pub use self::builder::{Builder, DEFAULT_NETWORK};
-pub use self::connectivity::local_network::Mdns;
+pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
 pub use self::connectivity::role::{Role, RoleChoice};
 pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{Crawl, CrawlOptions};

@@ -11,11 +11,11 @@ use kad_store::{Limits, Reader, RedbBackend, RedbConfig, Store, StoreError};
 use tokio::sync::{broadcast, mpsc, watch};
 
 use super::Builder;
+use super::local_network::LocalNetwork;
 use super::shutdown::{Shutdown, ending};
 use super::sockets::{Silence, Sockets};
 use crate::clock::Clock;
 use crate::connectivity::join::{Joiner, ReachabilityCheck};
-use crate::connectivity::local_network::LocalNetwork;
 #[cfg(feature = "mainline")]
 use crate::connectivity::mainline::{Dht, Rendezvous, Search, Triggers};
 use crate::connectivity::peer_record::{MIN_WRITE_INTERVAL, PeerRecordPublisher};

@@ -10,8 +10,8 @@ use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::local_network::LocalNetwork;
 use crate::clock::unix_now;
-use crate::connectivity::local_network::LocalNetwork;
 use crate::connectivity::saved_contacts;
 use crate::engine::handle::DriverHandle;
 use crate::node::{Running, ShutdownReport};

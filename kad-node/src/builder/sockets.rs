@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kad_net::quic::QuicTransport;
 
-use crate::connectivity::local_network::{LocalEvent, Setting};
+use super::local_network::{LocalEvent, Setting};
 
 /// Makes a transport drop all packets.
 pub(super) type Silence = Box<dyn Fn() + Send + Sync>;

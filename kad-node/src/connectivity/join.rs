@@ -1,7 +1,7 @@
 //! Joining the network at the start, and again after the loss of all contacts or a change of network.
 
-mod halves;
-mod proof;
+mod partition;
+mod reachability_check;
 #[cfg(test)]
 mod tests;
 
@@ -13,11 +13,11 @@ use kad_core::{Command, Contact, MAX_SEEDS, outcome};
 use kad_net::Transport;
 use tokio::sync::watch;
 
-use self::halves::PARTITION_CHECK_INTERVAL;
+use self::partition::PARTITION_CHECK_INTERVAL;
 #[cfg(feature = "mainline")]
-pub(crate) use self::halves::{merge_partitions, random_below};
-use self::proof::INITIAL_BOOTSTRAP_DIALS;
-pub(crate) use self::proof::{CHECK_TIMEOUT, ReachabilityCheck};
+pub(crate) use self::partition::{merge_partitions, random_below};
+use self::reachability_check::INITIAL_BOOTSTRAP_DIALS;
+pub(crate) use self::reachability_check::{CHECK_TIMEOUT, ReachabilityCheck};
 use super::role::Reachability;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::{JoinState, RecentContacts, TableState};

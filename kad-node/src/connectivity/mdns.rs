@@ -5,10 +5,10 @@
 //! contact. [`connect`](crate::Node::connect) also tries the announced addresses.
 //!
 //! Limits: only local addresses are accepted, and the numbers of dials at a time and of remembered nodes are bounded;
-//! see [`neighbours`].
+//! see [`local_peers`].
 
 mod dial;
-mod neighbours;
+mod local_peers;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -24,7 +24,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 pub(crate) use self::dial::Host;
-pub(crate) use self::neighbours::{LocalPeer, LocalPeers};
+pub(crate) use self::local_peers::{LocalPeer, LocalPeers};
 pub(crate) use self::service::Announcement;
 use self::service::{Daemon, MdnsEvent};
 use crate::connectivity::role::Role;

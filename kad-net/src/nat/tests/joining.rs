@@ -15,7 +15,7 @@ use super::*;
 /// Nodes that start at the same time.
 const NEWCOMERS: usize = 13;
 
-/// As in `kad-node/src/connectivity/join/proof.rs`.
+/// As in `kad-node/src/connectivity/join/reachability_check.rs`.
 const BOOTSTRAP: usize = 4;
 const BEGIN_WITH: usize = 2;
 const MET_BEFORE: usize = 4;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kad_core::{NetworkId, NodeId};
 use mdns_sd::{IfKind, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
-use super::neighbours::LocalPeer;
+use super::local_peers::LocalPeer;
 
 /// The name of the service.
 const SERVICE: &str = "_nkad._udp.local.";
