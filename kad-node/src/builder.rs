@@ -5,31 +5,27 @@ mod local_network;
 mod mainline;
 mod scope;
 mod shutdown;
-mod sockets;
 
 use std::fmt;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kad_core::{Config, Keypair, NetworkId, Parameters};
+use kad_net::Transport;
 use kad_net::nat::{reachability::ReachabilityConfig, relay::RelayConfig};
 use kad_net::quic::{
     DatagramSocket, NetworkSecret, QuicAddress, QuicConfig, QuicLimits, QuicTransport, ReachConfig,
 };
 use kad_net::wire::Scope;
-use kad_net::{Transport, WireAddress as _};
 use kad_store::store::Judge;
 use kad_store::{Backend, Limits};
 
-pub(crate) use self::assemble::Assembly;
 pub use self::local_network::Mdns;
-use self::local_network::Setting;
 use self::mainline::MainlineSettings;
 use self::scope::automatic_scope;
-use self::sockets::{Silence, Sockets, notifier};
 use crate::connectivity::join::CHECK_TIMEOUT;
 use crate::connectivity::role::Reachability;
 use crate::connectivity::saved_contacts;
@@ -39,6 +35,12 @@ use crate::{DenyList, Node, Peer, RoleChoice, SpawnError, TableMode, Validator, 
 
 /// The name of the default network.
 pub const DEFAULT_NETWORK: &str = "nautilus";
+
+/// The default listening addresses: a free port of both families, IPv4 first.
+const DEFAULT_LISTEN: [SocketAddr; 2] = [
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0),
+    SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), 0),
+];
 
 /// Implements `Debug` for a value that does not.
 #[derive(Clone)]
@@ -78,7 +80,7 @@ pub struct Builder {
     port_mapping: bool,
     mdns: Mdns,
     mainline: MainlineSettings,
-    /// How long a node waits for a proof of its reachability before it joins.
+    /// How long a node waits for the check of its reachability before it joins; only tests change it.
     pub(crate) reachability_timeout: Duration,
 }
 
@@ -317,8 +319,8 @@ impl Builder {
     }
 
     /// Whether to find members through BitTorrent's Mainline DHT when no known node answers, and to announce this node
-    /// there. Default false: firewalls of offices take this traffic for file sharing, and all that know the name of a
-    /// network without a secret learn the addresses of its members. `docs/mainline.md` has the details.
+    /// there. Default false: firewalls of offices take this traffic for file sharing, and anyone who knows the name of a
+    /// network without a secret learns the addresses of its members. `docs/mainline.md` has the details.
     #[cfg(feature = "mainline")]
     #[must_use]
     pub fn mainline(mut self, mainline: bool) -> Self {
@@ -373,71 +375,35 @@ impl Builder {
             self.listen = vec![socket.local_addr()];
             (self.mdns, self.port_mapping, self.mainline) = (Mdns::Off, false, MainlineSettings::default());
         }
-        let mut listen = match self.listen.is_empty() {
-            true => anywhere().to_vec(),
-            false => self.listen.clone(),
-        };
-        let network = NetworkId::new(&self.network, &self.parameters);
-        let entry_points = self.mainline.entry_points();
-        let scope = self
-            .scope
-            .unwrap_or_else(|| automatic_scope(&listen, &self.peers, &entry_points));
-        self.scope = Some(scope);
-        let quic = QuicConfig {
+        let has_default_listen = self.listen.is_empty();
+        if has_default_listen {
+            self.listen = DEFAULT_LISTEN.into();
+        }
+        let network = self.network_id();
+        let automatic = || automatic_scope(&self.listen, &self.peers, &self.mainline.entry_points());
+        let scope = *self.scope.get_or_insert_with(automatic);
+        let has_contacts = !saved_contacts::load::<QuicAddress>(files.as_ref(), &network).is_empty();
+        let mut config = QuicConfig {
             secret: self.network_secret.clone(),
             socket: self.socket.clone(),
             limits: self.quic.clone(),
-            reach: self.reach_config(
-                scope,
-                files
-                    .as_ref()
-                    .is_some_and(|files| has_saved_contacts(files, &network)),
-            ),
-            ..QuicConfig::new(keypair.clone(), network, listen.clone())
+            reach: self.reach_config(scope, has_contacts),
+            ..QuicConfig::new(keypair.clone(), network, self.listen.clone())
         };
-        let transport = match QuicTransport::bind(quic.clone()) {
+        let transport = Arc::new(match QuicTransport::bind(config.clone()) {
             // The machine may have no IPv6.
-            Err(_) if self.listen.is_empty() => {
-                listen.truncate(1);
-                QuicTransport::bind(QuicConfig {
-                    listen: listen.clone(),
-                    ..quic
-                })?
+            Err(_) if has_default_listen => {
+                self.listen.truncate(1);
+                config.listen.truncate(1);
+                QuicTransport::bind(config)?
             }
             bound => bound?,
-        };
-        let transport = Arc::new(transport);
+        });
         let reachability = self
             .reach
             .then(|| Reachability::follow(transport.reach().network_report()));
-        let setting = Setting {
-            id: keypair.node_id(),
-            network,
-            listen: if self.socket.is_some() { Vec::new() } else { listen },
-            bound: transport.local().address.sockets().to_vec(),
-            scope,
-            peers: self.peers.clone(),
-            port_mapping: self.port_mapping && self.reach,
-            mdns: self.mdns,
-            notify: notifier(transport.clone()),
-        };
-        let silence = {
-            let transport = transport.clone();
-            Box::new(move || transport.silence()) as Silence
-        };
-        let sockets = Sockets {
-            transport: transport.clone(),
-            silence,
-            setting,
-        };
-        self.assemble(Assembly {
-            keypair,
-            transport,
-            files,
-            reachability,
-            sockets: Some(sockets),
-        })
-        .await
+        self.assemble(keypair, transport.clone(), files, reachability, Some(transport))
+            .await
     }
 
     /// Starts a node with another transport, which must belong to `keypair` and to the network of this builder. The
@@ -462,18 +428,18 @@ impl Builder {
                 keypair: own,
             });
         }
-        let network = NetworkId::new(&self.network, &self.parameters);
-        if transport.network().is_some_and(|other| other != network) {
+        if transport
+            .network()
+            .is_some_and(|network| network != self.network_id())
+        {
             return Err(SpawnError::OtherNetwork);
         }
-        self.assemble(Assembly {
-            keypair,
-            transport: Arc::new(transport),
-            files: None,
-            reachability: None,
-            sockets: None,
-        })
-        .await
+        self.assemble(keypair, Arc::new(transport), None, None, None)
+            .await
+    }
+
+    fn network_id(&self) -> NetworkId {
+        NetworkId::new(&self.network, &self.parameters)
     }
 
     /// The reachability settings of the QUIC transport. `has_contacts` says whether the last run has saved any.
@@ -490,19 +456,6 @@ impl Builder {
             ..ReachConfig::default()
         }
     }
-}
-
-/// The default listening addresses: a free port of both families, IPv4 first.
-pub(crate) fn anywhere() -> [SocketAddr; 2] {
-    [
-        (Ipv4Addr::UNSPECIFIED, 0).into(),
-        (Ipv6Addr::UNSPECIFIED, 0).into(),
-    ]
-}
-
-/// Whether the last run has saved contacts.
-fn has_saved_contacts(files: &DataDirectory, network: &NetworkId) -> bool {
-    !saved_contacts::read::<QuicAddress>(&files.path("contacts.json"), network).is_empty()
 }
 
 #[cfg(test)]

@@ -3,3 +3,4 @@
 pub(crate) mod driver;
 pub(crate) mod handle;
 pub(crate) mod membership;
+pub(crate) mod rpc;

@@ -45,7 +45,7 @@ pub enum SpawnError {
     Key(#[from] crate::identity::KeyFileError),
     /// The transport belongs to another key pair than the node.
     #[error(
-        "the transport is that of node {transport}, and the key pair that of {keypair}; give both the same key pair"
+        "the transport belongs to node {transport}, but the key pair to {keypair}; use one key pair for both"
     )]
     OtherIdentity {
         /// The id of the transport.
@@ -59,7 +59,7 @@ pub enum SpawnError {
     )]
     OtherNetwork,
     /// The parameters of the network are invalid.
-    #[error("the parameters of the network make no sense: {0}")]
+    #[error("invalid network parameters: {0}")]
     Parameters(&'static str),
     /// The settings of the routing table are invalid.
     #[error("invalid routing table: {0}")]
@@ -88,7 +88,7 @@ pub enum NodeError {
         wanted: usize,
     },
     /// This node could not pin the record. Other nodes may have stored it.
-    #[error("this node's own store did not take it: its disk failed, or it has too much to do; try again")]
+    #[error("the local store could not pin it: the disk failed, or the store is overloaded; try again")]
     NotPinned,
     /// The lifetime of a pinned record is too short to renew it in time. No node has stored it.
     #[error("a pinned record must live for at least {} s to be renewed in time; give a longer ttl", .least.as_secs())]
@@ -99,7 +99,7 @@ pub enum NodeError {
     /// This node could not pin the record, because its own records have reached `Limits::max_own_records` or
     /// `max_own_bytes`. Other nodes may have stored it.
     #[error(
-        "this node's own store has no room for it; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
+        "the local store is full; unpin a file with 'kad-node pin rm', or raise own_records and own_bytes"
     )]
     NoRoom,
     /// Holders have a newer version, or another one than expected. Usually another writer was faster.
@@ -110,7 +110,7 @@ pub enum NodeError {
     },
     /// More nodes refused the version than stored it, because the record changes too fast.
     #[error(
-        "{refused} nodes refused it and {acknowledged} took it, because the record is rewritten too often; wait some \
+        "{refused} nodes refused it and {acknowledged} stored it, because the record is rewritten too often; wait some \
          seconds and write it again"
     )]
     RateLimited {
@@ -121,7 +121,7 @@ pub enum NodeError {
     },
     /// Too few nodes stored the record, as most of the others are full or have a failing disk. Those that did store it
     /// until it expires.
-    #[error("{acknowledged} nodes took it and {refused} could not: {why}")]
+    #[error("{acknowledged} nodes stored it and {refused} could not: {why}")]
     HoldersFailed {
         /// Number of acknowledgements.
         acknowledged: usize,
@@ -131,10 +131,10 @@ pub enum NodeError {
         why: &'static str,
     },
     /// The deny-list or the validator of this node refuses the record or its key. No request was sent.
-    #[error("this node does not want it: {0}")]
+    #[error("this node refuses it: {0}")]
     Denied(#[from] Refusal),
     /// The store could not be read or written.
-    #[error("this node's own store failed: {0}")]
+    #[error("the local store failed: {0}")]
     Store(String),
     /// The node has stopped, or is about to.
     #[error("the node has stopped")]
@@ -150,7 +150,7 @@ pub enum NodeError {
 pub enum JoinError {
     /// No other node is known.
     #[error(
-        "no bootstrap node is known, and none was heard in this network; give one with --bootstrap HOST:PORT, or find \
+        "no bootstrap node is known, and none was found in the local network; give one with --bootstrap HOST:PORT, or find \
          members through BitTorrent's DHT with --mainline"
     )]
     NoBootstrapNodes,

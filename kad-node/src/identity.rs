@@ -30,7 +30,7 @@ pub enum KeyFileError {
     },
     /// It is empty.
     #[error(
-        "the key file {path} is empty, as a power failure may leave it; put the key back from a backup, or delete the \
+        "the key file {path} is empty, as a power failure may leave it; restore it from a backup, or delete the \
          file to get a new key", path = .path.display()
     )]
     Empty {
@@ -65,8 +65,7 @@ pub enum KeyFileError {
 pub fn generate(puzzle_bits: u32) -> Result<Keypair, KeyFileError> {
     loop {
         let mut secret = Zeroizing::new([0; 32]);
-        getrandom::fill(secret.as_mut())
-            .map_err(|e| KeyFileError::Entropy(io::Error::other(e.to_string())))?;
+        getrandom::fill(secret.as_mut()).map_err(|error| KeyFileError::Entropy(io::Error::other(error)))?;
         let keypair = Keypair::from_secret(&secret);
         if keypair.node_id().puzzle_bits() >= puzzle_bits {
             return Ok(keypair);
@@ -111,11 +110,8 @@ pub fn read(path: &Path) -> Result<Keypair, KeyFileError> {
         tracing::warn!("{warning}");
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| malformed())?;
-    let secret: Key = text
-        .trim_start_matches('\u{feff}')
-        .trim()
-        .parse()
-        .map_err(|_| malformed())?;
+    let digits = text.trim_start_matches('\u{feff}').trim();
+    let secret: Key = digits.parse().map_err(|_| malformed())?;
     Ok(Keypair::from_secret(&Zeroizing::new(secret.to_bytes())))
 }
 
@@ -155,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_file_comes_back_and_is_never_overwritten() {
+    fn a_key_file_is_read_back_and_is_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let made = read_or_create(&path, 0).unwrap();
@@ -184,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_and_left_alone() {
+    fn an_invalid_key_file_is_refused_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("empty"), "").unwrap();
         let empty = read_or_create(&dir.path().join("empty"), 0).unwrap_err();

@@ -50,7 +50,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `builder` | assembles and stops a node |
+//! | `builder` | configures a node, starts its tasks, and stops them |
 //! | [`files`], [`crawl`] | files of any size; crawls of the network, and the full routing table |
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use kad_core::{Contact, NodeId};
 use kad_net::{Transport, WireAddress as _};
+use tokio::time::timeout;
 
-/// Addresses of one host name that are tried.
+/// The number of addresses of one host name that are tried.
 const MAX_ADDRESSES: usize = 8;
 
 /// Timeout of name resolution: two tries of common resolvers.
@@ -38,16 +39,10 @@ impl Peer {
     /// A sentence with the host name and the reason.
     pub async fn resolve(&self) -> Result<Vec<SocketAddr>, String> {
         let lookup = tokio::net::lookup_host((self.host.as_str(), self.port));
-        let found = match tokio::time::timeout(RESOLVE_TIMEOUT, lookup).await {
-            Ok(Ok(found)) => found,
-            Ok(Err(error)) => return Err(format!("the name {} cannot be resolved: {error}", self.host)),
-            Err(_) => {
-                return Err(format!(
-                    "the name {} cannot be resolved: no answer in time",
-                    self.host
-                ));
-            }
-        };
+        let unresolved = |why: &dyn fmt::Display| format!("the name {} cannot be resolved: {why}", self.host);
+        let found = timeout(RESOLVE_TIMEOUT, lookup).await;
+        let found = found.map_err(|_| unresolved(&"no answer in time"))?;
+        let found = found.map_err(|error| unresolved(&error))?;
         let mut addresses: Vec<_> = found.take(MAX_ADDRESSES).collect();
         addresses.sort_unstable();
         addresses.dedup();
@@ -72,46 +67,38 @@ impl FromStr for Peer {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("'{text}' is not [ID@]HOST:PORT: {why}");
+        let invalid = |why: &str| format!("'{text}' is not [ID@]HOST:PORT: {why}");
         if let Some((scheme, _)) = text.split_once("://") {
-            return Err(wrong(&format!("leave out '{scheme}://'")));
+            return Err(invalid(&format!("leave out '{scheme}://'")));
         }
         if text.parse::<NodeId>().is_ok() {
-            return Err(wrong(
+            return Err(invalid(
                 "this is an id without an address, which 'kad-node find-node' looks up",
             ));
         }
         let (id, address) = match text.split_once('@') {
             None => (None, text),
-            Some((id, address)) => (
-                Some(
-                    id.parse()
-                        .map_err(|_| wrong("the part before @ must be 64 hexadecimal digits"))?,
-                ),
-                address,
-            ),
+            Some((id, address)) => match id.parse() {
+                Ok(id) => (Some(id), address),
+                Err(_) => return Err(invalid("the part before @ must be 64 hexadecimal digits")),
+            },
         };
         let (host, port) = address
             .rsplit_once(':')
-            .ok_or_else(|| wrong("the port is missing"))?;
+            .ok_or_else(|| invalid("the port is missing"))?;
         let port = port.parse().ok().filter(|&port| port != 0);
-        let port = port.ok_or_else(|| wrong("the port must be a number from 1 to 65535"))?;
+        let port = port.ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         if host.is_empty() || bare.is_none() && host.contains(':') {
-            return Err(wrong("an IPv6 address needs brackets, as in [::1]:4000"));
+            return Err(invalid("an IPv6 address needs brackets, as in [::1]:4000"));
         }
-        if let Ok(ip) = bare.unwrap_or(host).parse::<IpAddr>()
-            && ip.is_unspecified()
-        {
-            return Err(wrong(
-                "this is no address to connect to; give an address of the machine, or 127.0.0.1 for this machine",
+        let host = bare.unwrap_or(host).to_owned();
+        if host.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified()) {
+            return Err(invalid(
+                "a wildcard address cannot be dialled; give an address of the machine, or 127.0.0.1 for this machine",
             ));
         }
-        Ok(Self {
-            id,
-            host: bare.unwrap_or(host).to_owned(),
-            port,
-        })
+        Ok(Self { id, host, port })
     }
 }
 
@@ -131,7 +118,6 @@ impl fmt::Display for Peer {
 pub(crate) async fn identify<T: Transport>(
     transport: &T,
     peer: &Peer,
-    own: NodeId,
 ) -> Result<Contact<T::Address>, String> {
     let sockets = peer.resolve().await?;
     let address =
@@ -148,7 +134,7 @@ pub(crate) async fn identify<T: Transport>(
             "{address_only}: another node answers there, with the id {}",
             contact.id
         )),
-        _ if contact.id == own => Err(format!("{peer} is this node itself")),
+        _ if contact.id == transport.local().id => Err(format!("{peer} is this node itself")),
         _ => Ok(contact),
     }
 }
@@ -158,9 +144,8 @@ pub(crate) async fn identify_at<T: Transport>(
     transport: &T,
     address: &T::Address,
 ) -> Result<Contact<T::Address>, String> {
-    match tokio::time::timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
-        Ok(Ok(contact)) => Ok(contact),
-        Ok(Err(error)) => Err(error.to_string()),
+    match timeout(IDENTIFY_TIMEOUT, transport.identify(address)).await {
+        Ok(result) => result.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer in {} seconds", IDENTIFY_TIMEOUT.as_secs())),
     }
 }

@@ -2,37 +2,33 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+#[cfg(unix)]
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 /// Opens a file and sets its mode to 0600.
 pub(crate) fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
+    options.mode(0o600);
     let file = options.open(path)?;
     restrict(path)?;
     Ok(file)
 }
 
 /// Sets the mode of an existing file to 0600.
-#[cfg(unix)]
+#[cfg_attr(not(unix), expect(unused_variables, reason = "only Unix has modes"))]
 pub(crate) fn restrict(path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt as _;
-    match is_exposed(path) {
-        true => fs::set_permissions(path, fs::Permissions::from_mode(0o600)),
-        false => Ok(()),
+    #[cfg(unix)]
+    if is_exposed(path) {
+        fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
     }
-}
-
-#[cfg(not(unix))]
-pub(crate) fn restrict(_: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether other users of this machine may read or write it.
+/// Whether other users of this machine may read or write a file or directory.
 #[cfg(unix)]
 pub(crate) fn is_exposed(path: &Path) -> bool {
-    use std::os::unix::fs::PermissionsExt as _;
-    fs::metadata(path).is_ok_and(|about| about.permissions().mode() & 0o077 != 0)
+    fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0)
 }
 
 #[cfg(not(unix))]
@@ -48,7 +44,7 @@ pub(crate) fn make_directory(path: &Path) -> io::Result<()> {
     }
     let mut builder = fs::DirBuilder::new();
     #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    builder.mode(0o700);
     match builder.create(path) {
         Err(error) if !path.is_dir() => Err(error),
         _ => Ok(()),

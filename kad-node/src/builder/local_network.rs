@@ -1,17 +1,17 @@
-//! The local network of the machine: its addresses, its router, and nodes found by mDNS.
+//! The tasks that deal with the local network: they watch the interfaces, map a port at the router, and run mDNS.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use kad_core::{NetworkId, NodeId};
-use kad_net::Transport;
-use kad_net::wire::Scope;
+use kad_net::quic::QuicTransport;
+use kad_net::{Transport, WireAddress as _};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::Builder;
 use crate::connectivity::interfaces::Interfaces;
 #[cfg(feature = "mdns")]
-use crate::connectivity::mdns::{Announcement, Discovery, Host};
+use crate::connectivity::mdns::{Announcement, Dialer, Discovery, MDNS_PORT};
 #[cfg(feature = "port-mapping")]
 use crate::connectivity::port_mapping::{LocalPort, PortMapping};
 use crate::connectivity::role::Role;
@@ -34,66 +34,38 @@ pub enum Mdns {
     Always,
 }
 
+#[cfg_attr(not(feature = "mdns"), allow(dead_code, reason = "only for mDNS"))]
 impl Mdns {
-    /// Whether to listen. A network on one machine, as in tests, must not connect to others by accident.
+    /// Whether to run mDNS. A network on one machine, as in tests, must not connect to others by accident.
     fn is_wanted(self, listen: &[SocketAddr], peers: &[Peer]) -> bool {
-        let loopback = |peer: &Peer| match peer.host.parse::<IpAddr>() {
-            Ok(ip) => ip.is_loopback(),
-            Err(_) => peer.host == "localhost",
+        let is_local = |peer: &Peer| {
+            peer.host == "localhost" || peer.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
         };
-        let here = listen.iter().all(|address| address.ip().is_loopback())
-            || !peers.is_empty() && peers.iter().all(loopback);
+        let is_on_one_machine = is_loopback(listen) || !peers.is_empty() && peers.iter().all(is_local);
         match self {
             Self::Off => false,
-            Self::Hear | Self::Auto => !here,
+            Self::Hear | Self::Auto => !is_on_one_machine,
             Self::Always => true,
         }
     }
 }
 
+fn is_loopback(listen: &[SocketAddr]) -> bool {
+    listen.iter().all(|address| address.ip().is_loopback())
+}
+
 /// A change in the local network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum LocalEvent {
-    /// The addresses of the machine, at the start and after each move.
+enum LocalEvent {
+    /// The addresses of the machine, at the start and after each change of network.
     NetworkChanged(Vec<IpAddr>),
     /// The external address that the router maps to this node.
     Mapped(Option<SocketAddr>),
 }
 
-/// The configuration of a node that concerns the local network.
-#[cfg_attr(
-    not(all(feature = "mdns", feature = "port-mapping")),
-    allow(dead_code, reason = "some fields are used only with all features")
-)]
-pub(crate) struct Setting {
-    pub(crate) id: NodeId,
-    pub(crate) network: NetworkId,
-    /// The configured listening addresses; none for a socket of the application, which uses no interface.
-    pub(crate) listen: Vec<SocketAddr>,
-    /// The actual listening addresses.
-    pub(crate) bound: Vec<SocketAddr>,
-    pub(crate) scope: Scope,
-    pub(crate) peers: Vec<Peer>,
-    pub(crate) port_mapping: bool,
-    pub(crate) mdns: Mdns,
-    /// Is called for each change.
-    pub(crate) notify: Box<dyn Fn(LocalEvent) + Send + Sync>,
-}
-
-impl Setting {
-    /// Whether the node listens only on loopback, and so does not use the local network.
-    fn is_loopback(&self) -> bool {
-        self.listen.iter().all(|address| address.ip().is_loopback())
-    }
-
-    /// Whether to listen for nodes over mDNS.
-    pub(crate) fn uses_mdns(&self) -> bool {
-        cfg!(feature = "mdns") && self.mdns.is_wanted(&self.listen, &self.peers)
-    }
-}
-
-/// The tasks that deal with the local network.
-pub(crate) struct LocalNetwork {
+/// The running tasks; by default none.
+#[derive(Default)]
+pub(super) struct LocalNetwork {
     interfaces: Option<Interfaces>,
     reporter: Option<JoinHandle<()>>,
     #[cfg(feature = "port-mapping")]
@@ -103,49 +75,59 @@ pub(crate) struct LocalNetwork {
 }
 
 impl LocalNetwork {
-    /// Starts the configured tasks.
-    pub(crate) fn start<T: Transport>(
-        setting: Setting,
-        transport: Arc<T>,
+    /// Starts the configured tasks. `quic` and `transport` are the same transport.
+    #[cfg_attr(not(feature = "mdns"), expect(unused_variables, reason = "most are for mDNS"))]
+    pub(super) fn start<T: Transport>(
+        builder: &Builder,
+        quic: &Arc<QuicTransport>,
+        transport: &Arc<T>,
         engine: WeakDriverHandle<T::Address>,
-        table_state: watch::Receiver<TableState>,
-        role: watch::Receiver<Role>,
+        table_state: &watch::Receiver<TableState>,
+        role: &watch::Receiver<Role>,
     ) -> Self {
-        let interfaces = (!setting.is_loopback()).then(|| Interfaces::watch(&setting.listen));
+        let (listen, local) = (&builder.listen, quic.local());
+        let bound = local.address.sockets();
+        // A socket of the application uses no interface.
+        let uses_interfaces = builder.socket.is_none() && !is_loopback(listen);
+        let interfaces = uses_interfaces.then(|| Interfaces::watch(listen));
         #[cfg(feature = "mdns")]
-        let discovery = setting.uses_mdns().then(|| {
+        let discovery = builder.mdns.is_wanted(listen, &builder.peers).then(|| {
             let announcement = Announcement {
-                id: setting.id,
-                network: setting.network,
-                listen: setting.listen.clone(),
-                bound: setting.bound.clone(),
-                is_server: *role.borrow() == Role::Server,
-                announces: setting.mdns != Mdns::Hear,
+                id: local.id,
+                network: builder.network_id(),
+                listen: listen.clone(),
+                bound: bound.to_vec(),
+                announces: builder.mdns != Mdns::Hear,
             };
-            let host = Host {
-                transport,
+            let dialer = Dialer {
+                transport: transport.clone(),
                 engine,
                 table_state: table_state.clone(),
             };
-            Discovery::start(announcement, role, table_state, Arc::new(host))
+            Discovery::start(MDNS_PORT, announcement, role.clone(), table_state.clone(), dialer)
         });
-        #[cfg(not(feature = "mdns"))]
-        let _ = (transport, engine, table_state, role, setting.id, setting.network);
         #[cfg(feature = "port-mapping")]
-        let mapping = match &interfaces {
-            Some(interfaces) if setting.port_mapping => {
-                let wanted = LocalPort::of(&setting.listen, &setting.bound, setting.scope);
-                wanted.map(|wanted| PortMapping::start(wanted, interfaces.network_changes()))
+        let mapping = match (&interfaces, builder.scope) {
+            (Some(interfaces), Some(scope)) if builder.port_mapping && builder.reach => {
+                let port = LocalPort::of(listen, bound, scope);
+                port.map(|port| PortMapping::start(port, interfaces.changes.clone()))
             }
             _ => None,
         };
-        #[cfg(feature = "port-mapping")]
-        let mapped = mapping.as_ref().map(PortMapping::mapped);
-        #[cfg(not(feature = "port-mapping"))]
-        let mapped = None;
         let reporter = interfaces.as_ref().map(|interfaces| {
-            let (addresses, network_changes) = (interfaces.addresses(), interfaces.network_changes());
-            tokio::spawn(report(addresses, network_changes, mapped, setting.notify))
+            let mapped = closed();
+            #[cfg(feature = "port-mapping")]
+            let mapped = mapping.as_ref().map_or(mapped, |mapping| mapping.mapped.clone());
+            let quic = quic.clone();
+            let notify = move |event| match event {
+                LocalEvent::NetworkChanged(addresses) => {
+                    quic.network_changed();
+                    quic.reach().network_changed(addresses);
+                }
+                LocalEvent::Mapped(address) => quic.reach().set_mapped(address.into_iter().collect()),
+            };
+            let (addresses, changes) = (interfaces.addresses.clone(), interfaces.changes.clone());
+            tokio::spawn(report(addresses, changes, mapped, notify))
         });
         Self {
             interfaces,
@@ -157,22 +139,23 @@ impl LocalNetwork {
         }
     }
 
-    /// Counts moves of the machine to another network; `None` if they are not detected.
-    pub(crate) fn network_changes(&self) -> Option<watch::Receiver<u64>> {
-        self.interfaces.as_ref().map(Interfaces::network_changes)
+    /// Signals each change of network; closed if the interfaces are not watched.
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        let interfaces = self.interfaces.as_ref();
+        interfaces.map_or_else(closed, |interfaces| interfaces.changes.clone())
     }
 
-    /// Returns the addresses that mDNS has found for a node; none if mDNS is off.
-    pub(crate) fn mdns_addresses(&self) -> NeighbourAddresses {
+    /// Looks up the addresses that mDNS has found for a node; `None` if mDNS is off.
+    pub(super) fn mdns_addresses(&self) -> Option<NeighbourAddresses> {
         #[cfg(feature = "mdns")]
         if let Some(discovery) = &self.discovery {
-            return Box::new(discovery.addresses());
+            return Some(Box::new(discovery.addresses()));
         }
-        Box::new(|_| Vec::new())
+        None
     }
 
     /// Removes the port mapping and the mDNS announcement, within two seconds.
-    pub(crate) async fn close(self) {
+    pub(super) async fn close(self) {
         if let Some(reporter) = &self.reporter {
             reporter.abort();
         }
@@ -182,43 +165,39 @@ impl LocalNetwork {
                 mapping.close().await;
             }
         };
-        let farewell = async {
+        let withdraw = async {
             #[cfg(feature = "mdns")]
             if let Some(discovery) = self.discovery {
                 discovery.close().await;
             }
         };
-        tokio::join!(unmap, farewell);
+        tokio::join!(unmap, withdraw);
     }
 }
 
-/// Reports changes as they occur.
+/// A channel without a sender, which reports no changes.
+fn closed<T: Default>() -> watch::Receiver<T> {
+    watch::channel(T::default()).1
+}
+
+/// Calls `notify` with the first addresses, and then for each change of the network or of the mapping.
 async fn report(
     mut addresses: watch::Receiver<Vec<IpAddr>>,
-    mut network_changes: watch::Receiver<u64>,
-    mut mapped: Option<watch::Receiver<Option<SocketAddr>>>,
-    notify: Box<dyn Fn(LocalEvent) + Send + Sync>,
+    mut network_changes: watch::Receiver<()>,
+    mut mapped: watch::Receiver<Option<SocketAddr>>,
+    notify: impl Fn(LocalEvent),
 ) {
     if addresses.changed().await.is_err() {
         return;
     }
-    notify(LocalEvent::NetworkChanged(addresses.borrow_and_update().clone()));
+    notify(LocalEvent::NetworkChanged(addresses.borrow().clone()));
     loop {
-        let mapping = async {
-            match &mut mapped {
-                Some(mapped) => mapped.changed().await.is_ok(),
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            moved = network_changes.changed() => match moved {
+            changed = network_changes.changed() => match changed {
                 Ok(()) => notify(LocalEvent::NetworkChanged(addresses.borrow().clone())),
                 Err(_) => return,
             },
-            changed = mapping => match (changed, &mapped) {
-                (true, Some(now)) => notify(LocalEvent::Mapped(*now.borrow())),
-                _ => mapped = None,
-            },
+            Ok(()) = mapped.changed() => notify(LocalEvent::Mapped(*mapped.borrow())),
         }
     }
 }
@@ -237,52 +216,49 @@ mod tests {
 
     #[test]
     fn a_network_on_one_machine_is_announced_only_with_mdns_always() {
-        let here = addresses(&["127.0.0.1:0", "[::1]:0"]);
-        let everywhere = addresses(&["0.0.0.0:0"]);
-        for (listen, begins, wanted) in [
-            (&here, peers(&[]), false),
-            (&here, peers(&["192.168.1.7:4001"]), false),
-            (&everywhere, peers(&[]), true),
-            (&everywhere, peers(&["127.0.0.1:4001", "localhost:4002"]), false),
-            (&everywhere, peers(&["127.0.0.1:4001", "192.168.1.7:4001"]), true),
-            (&everywhere, peers(&["example.org:4001"]), true),
+        let loopback = addresses(&["127.0.0.1:0", "[::1]:0"]);
+        let wildcard = addresses(&["0.0.0.0:0"]);
+        for (listen, bootstrap, wanted) in [
+            (&loopback, peers(&[]), false),
+            (&loopback, peers(&["192.168.1.7:4001"]), false),
+            (&wildcard, peers(&[]), true),
+            (&wildcard, peers(&["127.0.0.1:4001", "localhost:4002"]), false),
+            (&wildcard, peers(&["127.0.0.1:4001", "192.168.1.7:4001"]), true),
+            (&wildcard, peers(&["example.org:4001"]), true),
         ] {
             assert_eq!(
-                Mdns::Auto.is_wanted(listen, &begins),
+                Mdns::Auto.is_wanted(listen, &bootstrap),
                 wanted,
-                "{listen:?} {begins:?}"
+                "{listen:?} {bootstrap:?}"
             );
             assert_eq!(
-                Mdns::Hear.is_wanted(listen, &begins),
+                Mdns::Hear.is_wanted(listen, &bootstrap),
                 wanted,
-                "{listen:?} {begins:?}"
+                "{listen:?} {bootstrap:?}"
             );
-            assert!(Mdns::Always.is_wanted(listen, &begins) && !Mdns::Off.is_wanted(listen, &begins));
+            assert!(Mdns::Always.is_wanted(listen, &bootstrap) && !Mdns::Off.is_wanted(listen, &bootstrap));
         }
     }
 
     #[tokio::test]
-    async fn moves_and_mappings_are_reported_and_bridges_are_not() {
+    async fn network_changes_and_mappings_are_reported_and_bridges_are_not() {
         let (address, addresses) = watch::channel(Vec::new());
-        let (moved, network_changes) = watch::channel(0);
+        let (moved, network_changes) = watch::channel(());
         let (map, mapped) = watch::channel(None);
         let (reported, mut reports) = tokio::sync::mpsc::channel(8);
-        tokio::spawn(report(
-            addresses,
-            network_changes,
-            Some(mapped),
-            Box::new(move |news| reported.try_send(news).unwrap()),
-        ));
+        tokio::spawn(report(addresses, network_changes, mapped, move |event| {
+            reported.try_send(event).unwrap();
+        }));
         let home: Vec<IpAddr> = vec!["192.168.1.7".parse().unwrap()];
         let office: Vec<IpAddr> = vec!["10.1.2.3".parse().unwrap()];
         address.send_replace(home.clone());
         assert_eq!(reports.recv().await, Some(LocalEvent::NetworkChanged(home)));
-        // A new bridge changes the addresses, but is no move.
+        // A new bridge changes the addresses, but is no change of network.
         address.send_replace(office.clone());
         let external = Some("8.8.8.8:4001".parse().unwrap());
         map.send_replace(external);
         assert_eq!(reports.recv().await, Some(LocalEvent::Mapped(external)));
-        moved.send_replace(1);
+        moved.send_replace(());
         assert_eq!(reports.recv().await, Some(LocalEvent::NetworkChanged(office)));
     }
 }

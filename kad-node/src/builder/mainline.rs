@@ -29,13 +29,10 @@ impl MainlineSettings {
             host: host.to_owned(),
             port,
         };
-        match (
-            self.announces || !self.operators.is_empty(),
-            self.entry_points.is_empty(),
-        ) {
-            (false, _) => Vec::new(),
-            (true, true) => PUBLIC_ENTRY_POINTS.map(public).into(),
-            (true, false) => self.entry_points.clone(),
+        match self.entry_points.as_slice() {
+            _ if !self.announces && self.operators.is_empty() => Vec::new(),
+            [] => PUBLIC_ENTRY_POINTS.map(public).into(),
+            configured => configured.to_vec(),
         }
     }
 }

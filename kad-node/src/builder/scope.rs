@@ -1,7 +1,8 @@
 //! The default scope of a node.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use kad_core::AddressGroups;
 use kad_net::wire::Scope;
 
 use crate::Peer;
@@ -9,21 +10,14 @@ use crate::Peer;
 /// Private and loopback addresses are accepted if the node listens only there, or joins only through such nodes. A node
 /// with a public entry point of the Mainline DHT is in the internet.
 pub(super) fn automatic_scope(listen: &[SocketAddr], peers: &[Peer], entry_points: &[Peer]) -> Scope {
-    let local = |address: &SocketAddr| {
-        !address.ip().is_unspecified() && kad_core::AddressGroups::of_ip(address.ip()).is_none()
-    };
-    let private = |peer: &Peer| match peer.host.parse() {
-        Ok(ip) => kad_core::AddressGroups::of_ip(ip).is_none(),
-        Err(_) => peer.host == "localhost",
-    };
-    let everywhere = listen.iter().any(|address| !local(address));
-    match (everywhere, peers.is_empty()) {
-        _ if !entry_points.iter().all(private) => Scope::Global,
-        (false, _) => Scope::Any,
-        (true, false) if peers.iter().all(private) => Scope::Any,
-        // The first node of a network cannot know whether the network will be private.
-        (true, true) => Scope::Any,
-        (true, false) => Scope::Global,
+    let is_public = |ip: IpAddr| AddressGroups::of_ip(ip).is_some();
+    let is_public_peer = |peer: &Peer| peer.host.parse().map_or(peer.host != "localhost", is_public);
+    let listens_publicly = |address: &SocketAddr| address.ip().is_unspecified() || is_public(address.ip());
+    // The first node of a network has no bootstrap nodes, and cannot know whether the network will be private.
+    let joins_publicly = listen.iter().any(listens_publicly) && peers.iter().any(is_public_peer);
+    match joins_publicly || entry_points.iter().any(is_public_peer) {
+        true => Scope::Global,
+        false => Scope::Any,
     }
 }
 

@@ -8,12 +8,14 @@ use kad_core::table::ClosestScratch;
 use kad_core::{Contact, Kademlia, NetworkId, Request};
 use kad_net::wire::Codec;
 use kad_net::{Transport, WireAddress};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local_network::LocalNetwork;
 use crate::clock::unix_now;
 use crate::connectivity::saved_contacts;
-use crate::engine::handle::DriverHandle;
+use crate::engine::driver::DriverCommand;
+use crate::engine::handle::{WeakDriverHandle, contacts_of};
 use crate::node::{Running, ShutdownReport};
 use crate::storage::Storage;
 use crate::storage::data_directory::DataDirectory;
@@ -30,99 +32,86 @@ const MAX_NOTIFIED: usize = 64;
 /// Time limit for notifying them: a round trip, and a handshake if the connection has expired.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The parts that are needed to stop a node.
-pub(super) struct Shutdown<'a, T: Transport> {
-    pub(super) driver: tokio::task::JoinHandle<Kademlia<T::Address>>,
+/// The task that saves the contacts regularly, and stops the node once its driver has ended, also because the last
+/// handle was dropped.
+pub(super) struct Supervisor<T: Transport> {
+    pub(super) engine: WeakDriverHandle<T::Address>,
     pub(super) transport: Arc<T>,
     pub(super) storage: Arc<Storage>,
     pub(super) codec: Codec,
     pub(super) network: NetworkId,
     pub(super) files: Option<DataDirectory>,
-    pub(super) local_network: Option<LocalNetwork>,
-    pub(super) engine: &'a DriverHandle<T::Address>,
 }
 
-/// Starts a task that saves the contacts regularly, and stops the node once its driver has ended, also because the last
-/// handle was dropped. Returns a function that waits for the end.
-pub(super) fn ending<T: Transport>(ending: Shutdown<'_, T>) -> Running {
-    let Shutdown {
-        driver,
-        transport,
-        storage,
-        codec,
-        network,
-        files,
-        local_network,
-        engine,
-    } = ending;
-    let (reported, report) = tokio::sync::oneshot::channel();
-    let saving = engine.downgrade();
-    tokio::spawn(async move {
-        let mut driver = driver;
-        let mut snapshot = Instant::now() + FIRST_SAVE_INTERVAL;
-        let machine = loop {
-            tokio::select! {
-                ended = &mut driver => break ended,
-                () = storage.ended() => {
-                    tracing::error!("the store's thread has ended, so the node stops");
-                    saving.shut_down().await;
-                }
-                () = sleep_until(snapshot), if files.is_some() => {
-                    let contacts = saving.contacts().await.unwrap_or_default();
-                    snapshot = Instant::now() + FIRST_SAVE_INTERVAL;
-                    // Keep the contacts of the last run while there are no others.
-                    if let (Some(files), false) = (&files, contacts.is_empty()) {
-                        save(files, &network, &contacts);
-                        snapshot = Instant::now() + SAVE_INTERVAL;
+impl<T: Transport> Supervisor<T> {
+    /// Starts the task, and returns a function that waits for its end.
+    pub(super) fn start(
+        self,
+        mut driver: JoinHandle<Kademlia<T::Address>>,
+        local_network: LocalNetwork,
+    ) -> Running {
+        let task = tokio::spawn(async move {
+            let mut next_save = Instant::now() + FIRST_SAVE_INTERVAL;
+            let machine = loop {
+                tokio::select! {
+                    ended = &mut driver => break ended,
+                    () = self.storage.ended() => {
+                        tracing::error!("the store's thread has ended, so the node stops");
+                        // The driver may have stopped already.
+                        let _ = self.engine.send(DriverCommand::Shutdown).await;
+                    }
+                    () = sleep_until(next_save), if self.files.is_some() => {
+                        let contacts = self.engine.contacts().await.unwrap_or_default();
+                        self.save(&contacts);
+                        let interval = if contacts.is_empty() { FIRST_SAVE_INTERVAL } else { SAVE_INTERVAL };
+                        next_save = Instant::now() + interval;
                     }
                 }
+            };
+            let (contacts, notified) = machine
+                .map(|machine| (contacts_of(&machine), to_notify(&machine)))
+                .inspect_err(|error| tracing::error!(%error, "the driver has panicked"))
+                .unwrap_or_default();
+            let storage = self.storage.clone();
+            // Closing blocks until the thread has flushed.
+            let flush = tokio::task::spawn_blocking(move || storage.close());
+            let _ = tokio::join!(flush, local_network.close(), self.notify(notified));
+            self.save(&contacts);
+            self.transport.close().await;
+            ShutdownReport {
+                contacts: contacts.len(),
+                records: self.storage.stats().records,
             }
-        };
-        let (contacts, notified): (Vec<_>, _) = match &machine {
-            Ok(machine) => {
-                let contacts = machine.table().contacts();
-                (
-                    contacts.map(|entry| entry.contact.clone()).collect(),
-                    to_notify(machine),
-                )
-            }
-            Err(error) => {
-                tracing::error!(%error, "the driver has panicked");
-                (Vec::new(), Vec::new())
-            }
-        };
-        drop(machine);
-        let closing = storage.clone();
-        // Closing blocks until the thread has flushed.
-        let flush = tokio::task::spawn_blocking(move || closing.close());
-        let farewell = async {
-            if let Some(local_network) = local_network {
-                local_network.close().await;
-            }
-        };
-        let _ = tokio::join!(flush, farewell, notify(&*transport, &codec, notified));
-        if let Some(files) = &files
+        });
+        let (contacts, records) = (0, 0);
+        Box::new(move || Box::pin(async move { task.await.unwrap_or(ShutdownReport { contacts, records }) }))
+    }
+
+    /// Saves the contacts. Without any, the file keeps those of the last run.
+    fn save(&self, contacts: &[Contact<T::Address>]) {
+        if let Some(files) = &self.files
             && !contacts.is_empty()
         {
-            save(files, &network, &contacts);
+            saved_contacts::save(files, &self.network, contacts);
         }
-        transport.close().await;
-        drop(files);
-        let report = ShutdownReport {
-            contacts: contacts.len(),
-            records: storage.stats().records,
+    }
+
+    /// Sends a PING in client mode to contacts, which makes them remove this node from their routing tables. The
+    /// transport authenticates the sender, so no node can do this for another one.
+    async fn notify(&self, contacts: Vec<Contact<T::Address>>) {
+        let Ok(frame) = self.codec.encode_request(unix_now(), true, &Request::Ping) else {
+            return;
         };
-        // The node may have been dropped instead of shut down.
-        let _ = reported.send(report);
-    });
-    Box::new(move || {
-        Box::pin(async move {
-            report.await.unwrap_or(ShutdownReport {
-                contacts: 0,
-                records: 0,
-            })
-        })
-    })
+        let pings = stream::iter(contacts).for_each_concurrent(None, |contact| {
+            let frame = frame.clone();
+            async move {
+                // A contact that is down refers no lookups to this node.
+                let _ = self.transport.request(&contact, frame).await;
+            }
+        });
+        // The remaining contacts detect the shutdown by a timeout.
+        let _ = timeout(NOTIFY_TIMEOUT, pings).await;
+    }
 }
 
 /// The contacts that refer other nodes to this one; none for a client.
@@ -134,28 +123,4 @@ fn to_notify<A: WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
     let nearest = machine.table().closest(own, MAX_NOTIFIED, &mut scratch);
     let alive = nearest.filter(|entry| entry.failures == 0);
     alive.map(|entry| entry.contact.clone()).collect()
-}
-
-/// Sends a PING in client mode to contacts, which makes them remove this node from their routing tables. The transport
-/// authenticates the sender, so no node can do this for another one.
-async fn notify<T: Transport>(transport: &T, codec: &Codec, contacts: Vec<Contact<T::Address>>) {
-    let Ok(frame) = codec.encode_request(unix_now(), true, &Request::Ping) else {
-        return;
-    };
-    let notified = stream::iter(contacts).for_each_concurrent(None, |contact| {
-        let frame = frame.clone();
-        async move {
-            // A node that has gone refers no lookups to this one.
-            let _ = transport.request(&contact, frame).await;
-        }
-    });
-    // The others detect it by a timeout.
-    let _ = timeout(NOTIFY_TIMEOUT, notified).await;
-}
-
-fn save<A: WireAddress>(files: &DataDirectory, network: &NetworkId, contacts: &[Contact<A>]) {
-    let path = files.path("contacts.json");
-    if let Err(error) = saved_contacts::write(&path, network, contacts) {
-        tracing::warn!(path = %path.display(), %error, "the contacts could not be saved");
-    }
 }

@@ -3,9 +3,9 @@
 //! The addresses are polled every two seconds, which takes less than a millisecond and works on all systems. The same
 //! poll detects a sleep, during which the wall clock advances and the monotonic one does not.
 //!
-//! A machine has *moved* when its source address towards the internet has changed. New bridges of containers and
-//! temporary IPv6 addresses (RFC 8981) are reported as addresses, but are no move. Limit: a move without a sleep to a
-//! network that assigns the same private address is not detected, as routers are not compared.
+//! The network has changed when the source address towards the internet has. New bridges of containers and temporary
+//! IPv6 addresses (RFC 8981) are reported as addresses only. Limit: a change without a sleep to a network that assigns
+//! the same private address is not detected, as routers are not compared.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -23,12 +23,16 @@ const MAX_ADDRESSES: usize = 64;
 /// If the wall clock gains this much on the monotonic one, the machine was asleep, and its connections are dead.
 const SLEEP_THRESHOLD: Duration = Duration::from_secs(20);
 
+/// Documentation addresses (RFC 5737, RFC 3849), which the default routes cover.
+const INTERNET_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
+const INTERNET_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+
 /// The addresses of the machine at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Snapshot {
     addresses: BTreeSet<IpAddr>,
-    /// The source addresses towards the internet.
-    sources: (Option<Ipv4Addr>, Option<Ipv6Addr>),
+    /// The source addresses towards the internet, of IPv4 and IPv6.
+    sources: (Option<IpAddr>, Option<IpAddr>),
 }
 
 impl Snapshot {
@@ -39,13 +43,16 @@ impl Snapshot {
             .map(|interface| interface.ip());
         Ok(Self {
             addresses: usable.take(MAX_ADDRESSES).collect(),
-            sources: sources(),
+            sources: (source_address(INTERNET_V4), source_address(INTERNET_V6)),
         })
     }
 
     /// Whether the machine is in another network than before.
     fn is_other_network(&self, before: &Self) -> bool {
-        let prefix = |ip: Option<Ipv6Addr>| ip.map(|ip| ip.to_bits() >> 64);
+        let prefix = |ip| match ip {
+            Some(IpAddr::V6(ip)) => Some(ip.to_bits() >> 64),
+            _ => None,
+        };
         let ((v4, v6), (v4_before, v6_before)) = (self.sources, before.sources);
         let offline = v4.is_none() && v6.is_none();
         // Without a default route, compare all addresses.
@@ -53,31 +60,15 @@ impl Snapshot {
     }
 }
 
-/// The source addresses of the default routes. Connecting a UDP socket looks up the route without sending a packet. The
-/// targets are documentation addresses (RFC 5737, RFC 3849).
-fn sources() -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
-    let source = |bind: SocketAddr, target: SocketAddr| {
-        let socket = UdpSocket::bind(bind).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
+/// The source address of packets to a host. Connecting a UDP socket looks up the route without sending a packet.
+pub(super) fn source_address(host: IpAddr) -> Option<IpAddr> {
+    let wildcard: IpAddr = match host {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let v4 = source(
-        (Ipv4Addr::UNSPECIFIED, 0).into(),
-        (Ipv4Addr::new(198, 51, 100, 1), 9).into(),
-    );
-    let v6 = source(
-        (Ipv6Addr::UNSPECIFIED, 0).into(),
-        (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
-    );
-    let v4 = v4.and_then(|ip| match ip {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(_) => None,
-    });
-    let v6 = v6.and_then(|ip| match ip {
-        IpAddr::V6(ip) => Some(ip),
-        IpAddr::V4(_) => None,
-    });
-    (v4, v6)
+    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
+    socket.connect((host, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The state of the last poll.
@@ -106,32 +97,24 @@ impl Tracker {
         listens: &[IpAddr],
         (monotonic, wall): (Instant, SystemTime),
     ) -> Change {
-        let slept = self
-            .clocks
-            .replace((monotonic, wall))
-            .is_some_and(|(then, wall_then)| {
-                let passed = wall.duration_since(wall_then).unwrap_or_default();
-                passed.saturating_sub(monotonic.saturating_duration_since(then)) > SLEEP_THRESHOLD
-            });
-        let missing: BTreeSet<IpAddr> = listens
-            .iter()
-            .filter(|ip| !state.addresses.contains(ip))
-            .copied()
-            .collect();
-        let lost: Vec<_> = missing.difference(&self.missing).copied().collect();
+        let slept = self.clocks.is_some_and(|(monotonic_before, wall_before)| {
+            let passed = wall.duration_since(wall_before).unwrap_or_default();
+            passed.saturating_sub(monotonic - monotonic_before) > SLEEP_THRESHOLD
+        });
+        let missing = listens.iter().filter(|ip| !state.addresses.contains(ip));
+        let missing: BTreeSet<IpAddr> = missing.copied().collect();
         let restored: Vec<_> = self.missing.difference(&missing).copied().collect();
-        self.missing = missing;
-        let before = self.last.replace(state.clone());
-        let changed = before
-            .as_ref()
-            .is_none_or(|before| before.addresses != state.addresses);
-        let elsewhere = before.is_some_and(|before| state.is_other_network(&before));
-        Change {
-            addresses: changed.then(|| state.addresses.into_iter().collect()),
-            network_changed: elsewhere || slept || !restored.is_empty(),
-            lost,
+        let last = self.last.as_ref();
+        let has_other_addresses = last.is_none_or(|last| last.addresses != state.addresses);
+        let is_other_network = last.is_some_and(|last| state.is_other_network(last));
+        let change = Change {
+            addresses: has_other_addresses.then(|| state.addresses.iter().copied().collect()),
+            network_changed: is_other_network || slept || !restored.is_empty(),
+            lost: missing.difference(&self.missing).copied().collect(),
             restored,
-        }
+        };
+        (self.last, self.clocks, self.missing) = (Some(state), Some((monotonic, wall)), missing);
+        change
     }
 }
 
@@ -139,8 +122,10 @@ impl Tracker {
 #[derive(Debug)]
 pub(crate) struct Interfaces {
     task: JoinHandle<()>,
-    addresses: watch::Receiver<Vec<IpAddr>>,
-    network_changes: watch::Receiver<u64>,
+    /// All addresses of the machine except loopback and link-local ones; empty until the first poll.
+    pub(crate) addresses: watch::Receiver<Vec<IpAddr>>,
+    /// Signals each change of network, and each resume from sleep.
+    pub(crate) changes: watch::Receiver<()>,
 }
 
 impl Interfaces {
@@ -152,7 +137,7 @@ impl Interfaces {
             .filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
             .collect();
         let (address_sender, addresses) = watch::channel(Vec::new());
-        let (move_sender, network_changes) = watch::channel(0_u64);
+        let (change_sender, changes) = watch::channel(());
         let task = tokio::spawn(async move {
             let mut tracker = Tracker::default();
             let mut polls = tokio::time::interval(POLL_INTERVAL);
@@ -160,15 +145,14 @@ impl Interfaces {
             loop {
                 polls.tick().await;
                 // The system call may block while the network changes.
-                let Ok(state) = tokio::task::spawn_blocking(Snapshot::now).await else {
-                    return; // The runtime ends.
-                };
-                let state = match state {
-                    Ok(state) => state,
-                    Err(error) => {
+                let state = match tokio::task::spawn_blocking(Snapshot::now).await {
+                    Ok(Ok(state)) => state,
+                    Ok(Err(error)) => {
                         tracing::debug!(%error, "the addresses of this machine could not be read");
                         continue;
                     }
+                    // The runtime shuts down.
+                    Err(_) => return,
                 };
                 let change = tracker.diff(state, &listens, (Instant::now(), SystemTime::now()));
                 for ip in change.lost {
@@ -182,25 +166,15 @@ impl Interfaces {
                 }
                 if change.network_changed {
                     tracing::info!("the network has changed");
-                    move_sender.send_modify(|network_changes| *network_changes += 1);
+                    change_sender.send_replace(());
                 }
             }
         });
         Self {
             task,
             addresses,
-            network_changes,
+            changes,
         }
-    }
-
-    /// All addresses of the machine except loopback and link-local ones; empty until the first poll.
-    pub(crate) fn addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
-        self.addresses.clone()
-    }
-
-    /// Counts moves.
-    pub(crate) fn network_changes(&self) -> watch::Receiver<u64> {
-        self.network_changes.clone()
     }
 }
 
@@ -248,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_source_address_is_a_move() {
+    fn a_changed_source_address_is_a_change_of_network() {
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
         let offline = state(&[], None, None);
         let office = state(&["10.2.3.4"], Some("10.2.3.4"), None);
@@ -276,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bridges_and_temporary_addresses_are_reported_but_are_no_move() {
+    fn bridges_and_temporary_addresses_are_reported_but_are_no_change_of_network() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), Some("2001:db8:1::7"));
         let bridge = state(
@@ -292,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_default_route_another_address_is_a_move() {
+    fn without_a_default_route_another_address_is_a_change_of_network() {
         let cable = |ip: &str| state(&[ip], None, None);
         assert_eq!(
             network_changes(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
@@ -301,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleep_is_a_move_and_a_delay_is_not() {
+    fn a_sleep_is_a_change_of_network_and_a_delay_is_not() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
         let mut network_changed =

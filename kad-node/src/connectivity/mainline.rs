@@ -16,4 +16,4 @@ mod search;
 
 pub(crate) use self::dht::Dht;
 pub(crate) use self::rendezvous::Rendezvous;
-pub(crate) use self::search::{Search, Triggers};
+pub(crate) use self::search::Search;

@@ -1,11 +1,10 @@
-//! Discovery of nodes in the local network over mDNS, which can replace a bootstrap node.
+//! Discovery of peers in the local network over mDNS, which can replace a bootstrap node.
 //!
 //! Each node announces its id and its network. A node dials the announced servers, each at most once a minute until it
 //! answers. If the id is right, an empty routing table is bootstrapped from it, and otherwise it becomes one more
 //! contact. [`connect`](crate::Node::connect) also tries the announced addresses.
 //!
-//! Limits: only local addresses are accepted, and the numbers of dials at a time and of remembered nodes are bounded;
-//! see [`local_peers`].
+//! Announcements are not authenticated, so [`local_peers`] accepts only local addresses, and limits peers and dials.
 
 mod dial;
 mod local_peers;
@@ -13,187 +12,155 @@ mod service;
 #[cfg(test)]
 mod tests;
 
-use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::{Instant, NodeId};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
-pub(crate) use self::dial::Host;
-pub(crate) use self::local_peers::{LocalPeer, LocalPeers};
+use self::dial::Dial;
+pub(crate) use self::dial::Dialer;
+use self::local_peers::LocalPeers;
 pub(crate) use self::service::Announcement;
 use self::service::{Daemon, MdnsEvent};
+use crate::clock::Clock;
 use crate::connectivity::role::Role;
 use crate::engine::membership::TableState;
 
-/// The port of mDNS (RFC 6762, section 2).
-const PORT: u16 = 5353;
+/// RFC 6762, section 2.
+pub(crate) const MDNS_PORT: u16 = 5353;
 
-/// The pause before the next attempt after mDNS could not be started.
+/// The delay before the daemon is started again after a failure.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
 
-/// Makes a contact of a neighbour; returns whether it answered with the announced id.
-pub(crate) trait Dial: Clone + Send + Sync + 'static {
-    fn dial(&self, peer: LocalPeer) -> impl Future<Output = bool> + Send;
-}
-
-/// The known peers, shared with connections of applications.
-type SharedPeers = Arc<Mutex<LocalPeers>>;
-
-/// The task that runs mDNS.
+/// The handle of the task that runs mDNS.
 pub(crate) struct Discovery {
     task: JoinHandle<()>,
-    end: oneshot::Sender<()>,
-    shared_peers: SharedPeers,
+    stop: oneshot::Sender<()>,
+    peers: Arc<Mutex<LocalPeers>>,
 }
 
 impl Discovery {
-    /// Announces the node and dials its neighbours until it is closed. A change of role is announced.
+    /// Announces the node with its current role, and dials local peers, until it is closed. `port` is [`MDNS_PORT`]
+    /// except in tests.
     pub(crate) fn start(
-        announcement: Announcement,
-        role: watch::Receiver<Role>,
-        table_state: watch::Receiver<TableState>,
-        dial: impl Dial,
-    ) -> Self {
-        Self::with(PORT, announcement, role, table_state, dial)
-    }
-
-    fn with(
         port: u16,
         announcement: Announcement,
         role: watch::Receiver<Role>,
         table_state: watch::Receiver<TableState>,
-        dial: impl Dial,
+        dialer: impl Dial,
     ) -> Self {
         let peers = LocalPeers::new(announcement.id, announcement.is_loopback());
-        let shared_peers = Arc::new(Mutex::new(peers));
-        let (end, ended) = oneshot::channel();
+        let peers = Arc::new(Mutex::new(peers));
+        let (stop, stopped) = oneshot::channel();
         let task = Task {
-            port,
             announcement,
-            shared_peers: shared_peers.clone(),
-            dial,
-            began: tokio::time::Instant::now(),
+            role,
+            table_state,
+            peers: peers.clone(),
+            stopped,
+            clock: Clock::new(),
         };
-        Self {
-            task: tokio::spawn(task.run(role, table_state, ended)),
-            end,
-            shared_peers,
-        }
+        let task = tokio::spawn(task.run(port, dialer));
+        Self { task, stop, peers }
     }
 
-    /// Returns the addresses of a neighbour; none if it is unknown.
+    /// Returns a function that looks up the announced addresses of a peer.
     pub(crate) fn addresses(&self) -> impl Fn(&NodeId) -> Vec<SocketAddr> + Send + Sync + 'static {
-        let shared_peers = self.shared_peers.clone();
-        move |id| {
-            let peers = shared_peers.lock().unwrap_or_else(PoisonError::into_inner);
-            peers.addresses(id)
-        }
+        let peers = self.peers.clone();
+        move |id| lock(&peers).addresses(id)
     }
 
     /// Withdraws the announcement, within half a second.
     pub(crate) async fn close(self) {
         // The task may have ended already.
-        let _ = self.end.send(());
+        let _ = self.stop.send(());
         let _ = self.task.await;
     }
 }
 
-struct Task<M> {
-    port: u16,
+struct Task {
     announcement: Announcement,
-    shared_peers: SharedPeers,
-    dial: M,
-    began: tokio::time::Instant,
+    role: watch::Receiver<Role>,
+    table_state: watch::Receiver<TableState>,
+    peers: Arc<Mutex<LocalPeers>>,
+    stopped: oneshot::Receiver<()>,
+    clock: Clock,
 }
 
-impl<M: Dial> Task<M> {
-    async fn run(
-        mut self,
-        mut role: watch::Receiver<Role>,
-        mut table_state: watch::Receiver<TableState>,
-        mut end: oneshot::Receiver<()>,
-    ) {
-        self.announcement.is_server = *role.borrow_and_update() == Role::Server;
+impl Task {
+    async fn run(mut self, port: u16, dialer: impl Dial) {
         loop {
-            match Daemon::start(&self.announcement, self.port) {
-                Ok(mut mdns) => {
-                    let ended = self
-                        .listen(&mut mdns, &mut role, &mut table_state, &mut end)
-                        .await;
-                    mdns.close().await;
-                    if ended {
+            let role = *self.role.borrow_and_update();
+            match Daemon::start(&self.announcement, role, port) {
+                Ok(mut daemon) => {
+                    let is_stopped = self.listen(&mut daemon, &dialer).await;
+                    daemon.close().await;
+                    if is_stopped {
                         return;
                     }
                 }
                 Err(error) => tracing::debug!(%error, "mDNS is not available"),
             }
             tokio::select! {
-                _ = &mut end => return,
-                () = tokio::time::sleep(RESTART_DELAY) => {}
+                _ = &mut self.stopped => return,
+                () = sleep(RESTART_DELAY) => {}
             }
         }
     }
 
-    /// Runs until shutdown, which returns true, or until mDNS fails.
-    async fn listen(
-        &mut self,
-        mdns: &mut Daemon,
-        role: &mut watch::Receiver<Role>,
-        table_state: &mut watch::Receiver<TableState>,
-        end: &mut oneshot::Receiver<()>,
-    ) -> bool {
+    /// Runs until shutdown, which returns true, or until the daemon fails.
+    async fn listen(&mut self, daemon: &mut Daemon, dialer: &impl Dial) -> bool {
         let mut dials = FuturesUnordered::new();
         loop {
-            while let Some(peer) = self.peers(|peers, now| peers.dial(now)) {
-                let dial = self.dial.clone();
-                dials.push(async move { (peer.id, dial.dial(peer).await) });
+            while let Some(peer) = lock(&self.peers).dial(self.now()) {
+                dials.push(async move { (peer.id, dialer.dial(peer).await) });
             }
-            let due = self.peers(|peers, now| peers.due().map(|due| due.since(now)));
+            let next_dial = lock(&self.peers).due().map(|due| due.since(self.now()));
             tokio::select! {
                 biased;
-                _ = &mut *end => return true,
-                Some((id, has_answered)) = dials.next() => self.ended(id, has_answered),
-                Ok(()) = role.changed() => {
-                    self.announcement.is_server = *role.borrow_and_update() == Role::Server;
-                    if let Err(error) = mdns.announce(&self.announcement) {
+                _ = &mut self.stopped => return true,
+                Some((id, has_answered)) = dials.next() => {
+                    lock(&self.peers).dial_finished(self.now(), id, has_answered);
+                    match has_answered {
+                        true => tracing::info!(%id, "found a node in the local network"),
+                        false => tracing::debug!(%id, "a node of the local network does not answer"),
+                    }
+                }
+                Ok(()) = self.role.changed() => {
+                    let role = *self.role.borrow_and_update();
+                    if let Err(error) = daemon.announce(&self.announcement, role) {
                         tracing::debug!(%error, "the announcement could not be changed");
                     }
                 }
-                Ok(()) = table_state.changed() => {
-                    if *table_state.borrow_and_update() == TableState::Empty {
-                        self.peers(|peers, now| peers.redial_answered(now));
+                Ok(()) = self.table_state.changed() => {
+                    if *self.table_state.borrow_and_update() == TableState::Empty {
+                        lock(&self.peers).redial_answered(self.now());
                     }
                 }
-                heard = mdns.next() => match heard {
+                event = daemon.next() => match event {
                     Some(MdnsEvent::Discovered(peer)) => {
                         tracing::debug!(id = %peer.id, addresses = ?peer.addresses, "a node of the local network was announced");
-                        self.peers(|peers, now| peers.discovered(now, peer));
+                        lock(&self.peers).discovered(self.now(), peer);
                     }
-                    Some(MdnsEvent::Expired(id)) => self.peers(|peers, _| peers.expired(id)),
+                    Some(MdnsEvent::Expired(id)) => lock(&self.peers).expired(id),
                     None => return false,
                 },
-                () = tokio::time::sleep(due.unwrap_or(RESTART_DELAY)) => {}
+                () = sleep(next_dial.unwrap_or(RESTART_DELAY)) => {}
             }
         }
     }
 
-    fn ended(&self, id: NodeId, has_answered: bool) {
-        self.peers(|peers, now| peers.dial_finished(now, id, has_answered));
-        match has_answered {
-            true => tracing::info!(%id, "found a node in the local network"),
-            false => tracing::debug!(%id, "a node of the local network does not answer"),
-        }
+    fn now(&self) -> Instant {
+        self.clock.now().monotonic
     }
+}
 
-    fn peers<T>(&self, with: impl FnOnce(&mut LocalPeers, Instant) -> T) -> T {
-        let now = Instant::ZERO + self.began.elapsed();
-        // No code panics while it holds the lock.
-        let mut peers = (self.shared_peers.lock()).unwrap_or_else(PoisonError::into_inner);
-        with(&mut peers, now)
-    }
+fn lock(peers: &Mutex<LocalPeers>) -> MutexGuard<'_, LocalPeers> {
+    // No code panics while it holds the lock.
+    peers.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,7 +6,7 @@
 //!
 //! - It is not pinned: a later run of the node would publish it again, with old addresses.
 //! - A server publishes it only if other nodes have verified an address. Otherwise, as in private networks, the routing
-//!   tables of others already have all that it would say. An earlier record expires.
+//!   tables of others already have all of its content. An earlier record expires.
 //! - Only a shutdown publishes a record without addresses, so that readers do not wait for the node.
 
 mod schedule;
@@ -19,7 +19,7 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_net::peer_record::PeerRecord;
 use kad_net::wire::EncodeError;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::schedule::Schedule;
 use crate::clock::unix_now;
@@ -47,126 +47,117 @@ pub(crate) struct PeerRecordPublisher<A> {
     pub(crate) join: watch::Receiver<JoinState>,
     pub(crate) engine: WeakDriverHandle<A>,
     /// Acknowledgements after which a write succeeds.
-    pub(crate) enough: usize,
+    pub(crate) quorum: usize,
     /// The minimum interval between two writes; a change is delayed by a fifth of it. [`MIN_WRITE_INTERVAL`] except in tests.
     pub(crate) min_interval: Duration,
 }
 
-/// Withdraws the peer record at shutdown, and returns whether it was published.
+/// The handle of a running [`PeerRecordPublisher`].
 #[derive(Debug, Clone)]
 pub(crate) struct PublisherHandle {
-    ask: mpsc::Sender<oneshot::Sender<()>>,
-    published: watch::Receiver<bool>,
+    withdrawals: mpsc::Sender<oneshot::Sender<()>>,
+    /// Whether a record was published; closed when the node stops.
+    pub(crate) published: watch::Receiver<bool>,
 }
 
 impl PublisherHandle {
     /// Publishes a record without addresses if one with addresses was published. Waits for a second at most.
-    pub(crate) async fn withdraw(&self) {
+    pub(crate) async fn withdraw(self) {
         let (done, withdrawn) = oneshot::channel();
-        if self.ask.try_send(done).is_ok() {
-            // The keeper may have stopped, and a shutdown must not take longer.
-            let _ = tokio::time::timeout(WITHDRAWAL_TIMEOUT, withdrawn).await;
+        if self.withdrawals.try_send(done).is_ok() {
+            // The publisher may have stopped, and a shutdown must not take longer.
+            let _ = timeout(WITHDRAWAL_TIMEOUT, withdrawn).await;
         }
-    }
-
-    /// Whether a record was published; closed when the node stops.
-    pub(crate) fn published(&self) -> watch::Receiver<bool> {
-        self.published.clone()
     }
 }
 
-/// The version that was last published.
-#[derive(Debug)]
-struct Written<A> {
-    peer_record: PeerRecord<A>,
-    seq: u64,
+#[derive(Debug, thiserror::Error)]
+enum PublishError {
+    #[error("most holders have a newer version")]
+    Stale,
+    #[error("no node stored it")]
+    Refused,
+    #[error(transparent)]
+    Encode(#[from] EncodeError),
+    #[error(transparent)]
+    Node(#[from] NodeError),
 }
 
 impl<A: WireAddress> PeerRecordPublisher<A> {
     /// Starts the task, which stops with the node.
     pub(crate) fn start(self) -> PublisherHandle {
-        let (ask, asked) = mpsc::channel(1);
-        let (publishes, published) = watch::channel(false);
-        tokio::spawn(self.run(asked, publishes));
-        PublisherHandle { ask, published }
+        let (withdrawals, withdrawal_receiver) = mpsc::channel(1);
+        let (published_sender, published) = watch::channel(false);
+        tokio::spawn(self.run(withdrawal_receiver, published_sender));
+        PublisherHandle {
+            withdrawals,
+            published,
+        }
     }
 
     async fn run(
         mut self,
         mut withdrawals: mpsc::Receiver<oneshot::Sender<()>>,
-        publishes: watch::Sender<bool>,
+        published: watch::Sender<bool>,
     ) {
-        let mut written: Option<Written<A>> = None;
+        let (mut last_record, mut last_seq) = (None, 0);
         let mut schedule = Schedule::new(self.min_interval);
         loop {
-            let now = Instant::now();
             let wanted = to_publish(&self.reachability.borrow_and_update());
-            let known = written.as_ref().map(|written| &written.peer_record);
             // Without addresses to publish, the last record is neither changed nor renewed: its addresses may be useful
             // until it expires, while an empty record means that the node has stopped.
-            schedule.set_changed(wanted.as_ref().is_some_and(|wanted| known != Some(wanted)), now);
+            schedule.set_changed(wanted.is_some() && wanted != last_record, Instant::now());
             let has_joined = *self.join.borrow_and_update() == JoinState::Joined;
-            let due = schedule.due().filter(|_| has_joined);
-            let writing = wanted.and_then(|wanted| Some((wanted, due?)));
-            let ended = tokio::select! {
+            let due = schedule.due().filter(|_| has_joined && wanted.is_some());
+            let next_write = async move {
+                sleep_until(due?).await;
+                wanted
+            };
+            tokio::select! {
                 biased;
-                handle = withdrawals.recv() => {
-                    if let Some(done) = handle {
-                        if known.is_some_and(|known| !known.is_nowhere()) {
-                            let _ = self.write(PeerRecord::default(), &mut written).await;
+                withdrawal = withdrawals.recv() => {
+                    if let Some(done) = withdrawal {
+                        if last_record.is_some() {
+                            let _ = self.publish(&PeerRecord::default(), last_seq).await;
                         }
                         // The shutdown may have timed out.
                         let _ = done.send(());
                     }
-                    true
+                    return;
                 }
-                changed = self.reachability.changed() => changed.is_err(),
-                changed = self.join.changed() => {
-                    schedule.reset_failures();
-                    changed.is_err()
-                }
-                peer_record = when_due(writing) => {
-                    match self.write(peer_record, &mut written).await {
-                        Ok(()) => {
-                            schedule.written(Instant::now());
-                            publishes.send_replace(true);
-                        }
-                        Err(NotWritten::Stopped) => return,
-                        Err(why) => {
-                            tracing::debug!(?why, "the peer record of this node could not be published");
-                            schedule.failed(Instant::now());
-                        }
+                changed = self.reachability.changed() => if changed.is_err() {
+                    return;
+                },
+                changed = self.join.changed() => match changed {
+                    Ok(()) => schedule.reset_failures(),
+                    Err(_) => return,
+                },
+                Some(record) = next_write => match self.publish(&record, last_seq).await {
+                    Ok(seq) => {
+                        (last_record, last_seq) = (Some(record), seq);
+                        schedule.written(Instant::now());
+                        published.send_replace(true);
                     }
-                    false
-                }
-            };
-            if ended {
-                return;
+                    Err(PublishError::Node(NodeError::Stopped)) => return,
+                    Err(error) => {
+                        tracing::debug!(%error, "the peer record of this node could not be published");
+                        schedule.failed(Instant::now());
+                    }
+                },
             }
         }
     }
 
-    /// Publishes a version that is newer than all known ones.
-    async fn write(
-        &self,
-        peer_record: PeerRecord<A>,
-        written: &mut Option<Written<A>>,
-    ) -> Result<(), NotWritten> {
-        let mut seq = written
-            .as_ref()
-            .map_or(0, |written| written.seq)
-            .saturating_add(1);
-        seq = seq.max(unix_millis());
-        match self.store(&peer_record, seq).await? {
-            Taken::Yes => {}
+    /// Publishes a version that is newer than all known ones, and returns its sequence number.
+    async fn publish(&self, peer_record: &PeerRecord<A>, last_seq: u64) -> Result<u64, PublishError> {
+        let mut seq = last_seq.saturating_add(1).max(unix_millis());
+        match self.store(peer_record, seq).await {
             // The clock was set back, or another node has this key. Reports may be false, so read the record.
-            Taken::Stale => {
-                let newest = self.newest_seq().await?;
-                seq = seq.max(newest.saturating_add(1));
-                if !matches!(self.store(&peer_record, seq).await?, Taken::Yes) {
-                    return Err(NotWritten::Refused);
-                }
+            Err(PublishError::Stale) => {
+                seq = seq.max(self.newest_seq().await.unwrap_or_default().saturating_add(1));
+                self.store(peer_record, seq).await?;
             }
+            stored => stored?,
         }
         tracing::debug!(
             seq,
@@ -174,12 +165,11 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             relays = peer_record.relays.len(),
             "published the peer record of this node"
         );
-        *written = Some(Written { peer_record, seq });
-        Ok(())
+        Ok(seq)
     }
 
-    async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<Taken, NotWritten> {
-        let value = peer_record.encode().map_err(NotWritten::PeerRecord)?;
+    async fn store(&self, peer_record: &PeerRecord<A>, seq: u64) -> Result<(), PublishError> {
+        let value = peer_record.encode()?;
         let issued = unix_now();
         let version = MutableVersion {
             salt: b"",
@@ -188,69 +178,37 @@ impl<A: WireAddress> PeerRecordPublisher<A> {
             expiry: issued + LIFETIME.min(self.rules.max_lifetime),
             value: Some(&value),
         };
-        let record =
-            Record::mutable(&self.keypair, &version, &self.rules, issued).map_err(|_| NotWritten::Refused)?;
         let command = Command::Store {
-            record,
+            record: Record::mutable(&self.keypair, &version, &self.rules, issued).map_err(NodeError::from)?,
             expected: None,
             pin: false,
-            enough: self.enough,
+            enough: self.quorum,
         };
-        match self.engine.ask(command).await {
-            Ok(outcome::Stored { holders, refused, .. }) => {
-                let is_stale = |(_, verdict): &(_, Verdict)| {
-                    matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. })
-                };
-                let stale = refused.iter().filter(|refused| is_stale(refused)).count();
-                match (holders.len(), stale) {
-                    (taken, stale) if stale > taken => Ok(Taken::Stale),
-                    (0, _) => Err(NotWritten::Refused),
-                    _ => Ok(Taken::Yes),
-                }
-            }
-            Err(NodeError::Stopped) => Err(NotWritten::Stopped),
-            Err(_) => Err(NotWritten::Refused),
+        let outcome::Stored { holders, refused, .. } = self.engine.ask(command).await?;
+        let is_stale =
+            |verdict: &Verdict| matches!(verdict, Verdict::Stale { .. } | Verdict::Conflict { .. });
+        let stale = refused.iter().filter(|(_, verdict)| is_stale(verdict)).count();
+        match holders.len() {
+            stored if stale > stored => Err(PublishError::Stale),
+            0 => Err(PublishError::Refused),
+            _ => Ok(()),
         }
     }
 
-    /// The newest published version.
-    async fn newest_seq(&self) -> Result<u64, NotWritten> {
+    /// The sequence number of the newest version in the network, if one is found.
+    async fn newest_seq(&self) -> Option<u64> {
         let id = self.keypair.node_id();
-        match self.engine.ask(Command::Locate { id }).await {
-            Ok(outcome::Located {
-                peer_record: Some(peer_record),
-                ..
-            }) => Ok(peer_record.seq()),
-            Err(NodeError::Stopped) => Err(NotWritten::Stopped),
-            Ok(_) | Err(_) => Ok(0),
-        }
+        let outcome::Located { peer_record, .. } = self.engine.ask(Command::Locate { id }).await.ok()?;
+        Some(peer_record?.seq())
     }
-}
-
-/// The answer of the holders to a new version.
-enum Taken {
-    Yes,
-    /// Most of them have a newer one.
-    Stale,
-}
-
-#[derive(Debug)]
-enum NotWritten {
-    Stopped,
-    Refused,
-    #[expect(dead_code, reason = "only logged, with Debug")]
-    PeerRecord(EncodeError),
 }
 
 /// The record to publish, if any.
 fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerRecord<A>> {
     let peer_record = &reachability.peer_record;
     let is_proven = |kind| matches!(kind, CandidateKind::Verified | CandidateKind::Mapped);
-    let is_redundant = peer_record.is_server
-        && !peer_record
-            .candidates
-            .iter()
-            .any(|candidate| is_proven(candidate.kind));
+    let mut kinds = peer_record.candidates.iter().map(|candidate| candidate.kind);
+    let is_redundant = peer_record.is_server && !kinds.any(is_proven);
     (!peer_record.is_nowhere() && !is_redundant).then(|| peer_record.clone())
 }
 
@@ -258,17 +216,6 @@ fn to_publish<A: WireAddress>(reachability: &Reachability<A>) -> Option<PeerReco
 fn unix_millis() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Waits until the record is due; forever if there is none.
-async fn when_due<A>(writing: Option<(PeerRecord<A>, Instant)>) -> PeerRecord<A> {
-    match writing {
-        Some((peer_record, due)) => {
-            tokio::time::sleep_until(due).await;
-            peer_record
-        }
-        None => std::future::pending().await,
-    }
 }
 
 #[cfg(test)]

@@ -20,14 +20,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
-use kad_core::{AddressGroups, Instant};
+use kad_core::AddressGroups;
 use kad_net::wire::Scope;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use self::route::{Granted, is_behind_nat};
 use self::router::{DefaultRouter, Router};
-use self::schedule::{LIFETIME, Schedule};
+use self::schedule::Schedule;
+use crate::clock::Clock;
 
 /// Timeout for removing the mapping at shutdown.
 const UNMAP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,62 +45,49 @@ impl LocalPort {
     /// The port to map for a node that was configured to listen at `listen` and got `bound`. `None` unless it has an
     /// IPv4 address behind a NAT and its network spans the internet: in a private network no peer would come that way.
     pub(crate) fn of(listen: &[SocketAddr], bound: &[SocketAddr], scope: Scope) -> Option<Self> {
-        if scope != Scope::Global {
-            return None;
-        }
         let ip = listen.iter().find_map(|address| match address.ip() {
             IpAddr::V4(ip) => Some(ip),
             IpAddr::V6(_) => None,
         })?;
-        let port = bound.iter().find(|address| address.is_ipv4())?.port();
+        let port = NonZeroU16::new(bound.iter().find(|address| address.is_ipv4())?.port())?;
         let listen_ip = (!ip.is_unspecified()).then_some(ip);
-        if listen_ip.is_some_and(|ip| !is_behind_nat(ip)) {
-            return None;
-        }
-        Some(Self {
-            port: NonZeroU16::new(port)?,
-            listen_ip,
-        })
+        (scope == Scope::Global && listen_ip.is_none_or(is_behind_nat)).then_some(Self { port, listen_ip })
     }
 }
 
-/// The task that keeps a port mapped.
+/// The handle of the task that keeps a port mapped.
 #[derive(Debug)]
 pub(crate) struct PortMapping {
     task: JoinHandle<()>,
-    end: oneshot::Sender<()>,
-    mapped: watch::Receiver<Option<SocketAddr>>,
+    stop: oneshot::Sender<()>,
+    /// The external address that the router reports.
+    pub(crate) mapped: watch::Receiver<Option<SocketAddr>>,
 }
 
 impl PortMapping {
-    /// Uses the router of the default route, and starts over whenever `network` changes.
-    pub(crate) fn start(wanted: LocalPort, network: watch::Receiver<u64>) -> Self {
-        Self::with(DefaultRouter::new(wanted.listen_ip), wanted.port, network)
+    /// Uses the router of the default route, and checks it again after each change of network.
+    pub(crate) fn start(local: LocalPort, network_changes: watch::Receiver<()>) -> Self {
+        Self::with(DefaultRouter::new(local.listen_ip), local.port, network_changes)
     }
 
-    fn with(router: impl Router, port: NonZeroU16, network: watch::Receiver<u64>) -> Self {
-        let (end, ended) = oneshot::channel();
-        let (tx, mapped) = watch::channel(None);
-        let mapper = Mapper { router, port, tx };
-        Self {
-            task: tokio::spawn(mapper.run(network, ended)),
-            end,
-            mapped,
-        }
-    }
-
-    /// The external address that the router reports.
-    pub(crate) fn mapped(&self) -> watch::Receiver<Option<SocketAddr>> {
-        self.mapped.clone()
+    fn with(router: impl Router, port: NonZeroU16, network_changes: watch::Receiver<()>) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let (sender, mapped) = watch::channel(None);
+        let mapper = Mapper {
+            router,
+            port,
+            mapped: sender,
+        };
+        let task = tokio::spawn(mapper.run(network_changes, stopped));
+        Self { task, stop, mapped }
     }
 
     /// Removes the mapping, within two seconds.
-    pub(crate) async fn close(self) {
-        let Self { mut task, end, .. } = self;
+    pub(crate) async fn close(mut self) {
         // If the task has ended, there is no mapping.
-        let _ = end.send(());
-        if tokio::time::timeout(UNMAP_TIMEOUT, &mut task).await.is_err() {
-            task.abort();
+        let _ = self.stop.send(());
+        if tokio::time::timeout(UNMAP_TIMEOUT, &mut self.task).await.is_err() {
+            self.task.abort();
         }
     }
 }
@@ -107,74 +95,76 @@ impl PortMapping {
 struct Mapper<R> {
     router: R,
     port: NonZeroU16,
-    tx: watch::Sender<Option<SocketAddr>>,
+    mapped: watch::Sender<Option<SocketAddr>>,
 }
 
 impl<R: Router> Mapper<R> {
-    async fn run(mut self, mut network: watch::Receiver<u64>, mut end: oneshot::Receiver<()>) {
-        let began = tokio::time::Instant::now();
-        let clock = || Instant::ZERO + began.elapsed();
-        let mut schedule = Schedule::new(clock());
-        let mut logged = None;
+    async fn run(mut self, mut network_changes: watch::Receiver<()>, mut stopped: oneshot::Receiver<()>) {
+        let clock = Clock::new();
+        let now = || clock.now().monotonic;
+        let mut schedule = Schedule::new(now());
+        let mut last_error = None;
         loop {
-            let wait = schedule.due().since(clock());
             tokio::select! {
                 biased;
-                _ = &mut end => break,
-                Ok(()) = network.changed() => {
+                _ = &mut stopped => break,
+                Ok(()) = network_changes.changed() => {
                     if self.router.network_changed().await {
-                        schedule.renew_now(clock());
+                        // The mapping may have expired during a sleep.
+                        schedule.due = now();
                     } else {
                         self.clear();
-                        schedule.reset(clock());
+                        schedule = Schedule::new(now());
                     }
                     continue;
                 }
-                () = tokio::time::sleep(wait) => {}
+                () = tokio::time::sleep(schedule.due.since(now())) => {}
             }
             // Not cancelled by a shutdown, as a mapping that is granted meanwhile must be removed.
-            let answer = self.router.map(self.port, LIFETIME).await;
-            match self.check(answer).await {
-                Ok(granted) => {
-                    schedule.granted(clock(), granted.lifetime);
-                    if self.tx.send_replace(Some(granted.external)) != Some(granted.external) {
-                        tracing::info!(external = %granted.external, protocol = granted.protocol, "the router forwards a port");
+            match self.map().await {
+                Ok(Granted {
+                    external,
+                    lifetime,
+                    protocol,
+                }) => {
+                    schedule.granted(now(), lifetime);
+                    if self.mapped.send_replace(Some(external)) != Some(external) {
+                        tracing::info!(%external, by = protocol, "the router forwards a port");
                     }
-                    logged = None;
+                    last_error = None;
                 }
                 Err(why) => {
-                    if !schedule.refused(clock()) {
+                    if !schedule.refused(now()) {
                         self.clear();
                     }
                     // Most networks have no such router, so log each reason only once.
-                    if logged.as_ref() != Some(&why) {
+                    if last_error.as_ref() != Some(&why) {
                         tracing::info!(?why, "the router forwards no port");
-                        logged = Some(why);
+                        last_error = Some(why);
                     }
                 }
             }
         }
-        self.tx.send_replace(None);
+        self.mapped.send_replace(None);
         self.router.unmap().await;
     }
 
-    /// Removes a mapping whose external address is not public.
-    async fn check(&mut self, answer: Result<Granted, String>) -> Result<Granted, String> {
-        let granted = answer?;
-        if is_public(granted.external.ip()) {
+    /// Requests or renews the mapping, and removes it if its external address is not public.
+    async fn map(&mut self) -> Result<Granted, String> {
+        let granted = self.router.map(self.port).await?;
+        let (protocol, ip) = (granted.protocol, granted.external.ip());
+        if is_public(ip) {
             return Ok(granted);
         }
         self.router.unmap().await;
         Err(format!(
-            "{}: the external address of the router is {}, so it is behind another NAT",
-            granted.protocol,
-            granted.external.ip()
+            "{protocol}: the external address of the router is {ip}, so it is behind another NAT"
         ))
     }
 
     fn clear(&mut self) {
         self.router.discard();
-        if self.tx.send_replace(None).is_some() {
+        if self.mapped.send_replace(None).is_some() {
             tracing::info!("the router no longer forwards the port");
         }
     }

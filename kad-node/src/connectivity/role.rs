@@ -1,10 +1,8 @@
 //! Server or client mode of this node: chosen by its operator, or by its reachability.
 //!
 //! A server is in the routing tables of others, answers them and stores their records, so they have to reach it. By
-//! default a node is a server while nodes that it has never contacted reach it, and a client otherwise. The transport
+//! default a node is a server while nodes that it has never contacted can reach it, and a client otherwise. The transport
 //! detects that (`kad_net::nat::reachability`), and this module passes it to the state machine.
-
-use std::net::SocketAddr;
 
 use kad_net::WireAddress;
 use kad_net::nat::candidates::CandidateKind;
@@ -14,6 +12,7 @@ use kad_net::peer_record::PeerRecord;
 use kad_net::quic::{NetworkReport, QuicAddress};
 use tokio::sync::watch;
 
+use crate::engine::driver::DriverCommand;
 use crate::engine::handle::WeakDriverHandle;
 
 /// The reachability of the node, as detected by the transport.
@@ -40,12 +39,10 @@ impl Reachability<QuicAddress> {
         let (sender, reachability) = watch::channel(Self::of(&network_report.borrow_and_update()));
         tokio::spawn(async move {
             while network_report.changed().await.is_ok() {
-                let now = Self::of(&network_report.borrow_and_update());
-                sender.send_if_modified(|before| {
-                    let differs = *before != now;
-                    *before = now;
-                    differs
-                });
+                let current = Self::of(&network_report.borrow_and_update());
+                if *sender.borrow() != current {
+                    sender.send_replace(current);
+                }
             }
         });
         reachability
@@ -64,57 +61,53 @@ pub(crate) fn initial_role<A>(
     }
 }
 
-/// Passes changes of role from the transport to the driver.
-pub(crate) struct RoleUpdater<A> {
-    pub(crate) reachability: watch::Receiver<Reachability<A>>,
-    pub(crate) engine: WeakDriverHandle<A>,
-    pub(crate) role: watch::Sender<Role>,
-}
-
-impl<A: WireAddress> RoleUpdater<A> {
-    /// Runs until the node stops, or its transport.
-    pub(crate) async fn run(mut self) {
-        loop {
-            let now = self.reachability.borrow_and_update().clone();
-            if now.role != *self.role.borrow() {
-                if self.engine.set_role(now.role).await.is_err() {
-                    return;
-                }
-                tracing::info!(role = ?now.role, "{}", why(&now));
-                self.role.send_replace(now.role);
-            }
-            if self.reachability.changed().await.is_err() {
+/// Passes changes of role from the transport to the driver, until one of them stops.
+pub(crate) async fn update_role<A: WireAddress>(
+    mut reachability: watch::Receiver<Reachability<A>>,
+    engine: WeakDriverHandle<A>,
+    role: watch::Sender<Role>,
+) {
+    loop {
+        let current = reachability.borrow_and_update().clone();
+        if current.role != *role.borrow() {
+            let client_mode = current.role == Role::Client;
+            if engine.send(DriverCommand::Role { client_mode }).await.is_err() {
                 return;
             }
+            tracing::info!(role = ?current.role, "{}", explain(&current));
+            role.send_replace(current.role);
+        }
+        if reachability.changed().await.is_err() {
+            return;
         }
     }
 }
 
 /// The reason for the current role, for the log.
-fn why<A>(reachability: &Reachability<A>) -> String {
-    let reached = reachability.peer_record.candidates.iter();
-    let reached = reached.filter(|candidate| candidate.kind == CandidateKind::Verified);
-    let reached: Vec<SocketAddr> = reached.map(|candidate| candidate.address).collect();
-    match (reachability.role, reached.as_slice()) {
-        (Role::Server, []) => {
+fn explain<A>(reachability: &Reachability<A>) -> String {
+    let candidates = reachability.peer_record.candidates.iter();
+    let verified = candidates.filter(|candidate| candidate.kind == CandidateKind::Verified);
+    let verified: Vec<_> = verified.map(|candidate| candidate.address.to_string()).collect();
+    match (reachability.role, verified.join(", ").as_str()) {
+        (Role::Client, _) => {
+            "switched to client mode: it is no longer proven that others can reach it".into()
+        }
+        (Role::Server, "") => {
             "switched to server mode: it is presumed reachable, as the first node or in a private network"
                 .into()
         }
-        (Role::Server, reached) => {
-            let reached: Vec<String> = reached.iter().map(ToString::to_string).collect();
-            let reached = reached.join(", ");
+        (Role::Server, addresses) => {
             format!(
-                "switched to server mode: nodes that it had never sent anything to have reached it at {reached}"
+                "switched to server mode: nodes that it had never contacted have reached it at {addresses}"
             )
-        }
-        (Role::Client, _) => {
-            "switched to client mode: it is no longer proven that others can reach it".into()
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use kad_net::nat::candidates::Candidate;
 
     use super::*;
@@ -148,8 +141,8 @@ mod tests {
                 ..PeerRecord::default()
             },
         };
-        assert!(why(&reachability).ends_with("have reached it at 192.0.2.7:4000"));
+        assert!(explain(&reachability).ends_with("have reached it at 192.0.2.7:4000"));
         reachability.role = Role::Client;
-        assert!(why(&reachability).starts_with("switched to client mode"));
+        assert!(explain(&reachability).starts_with("switched to client mode"));
     }
 }

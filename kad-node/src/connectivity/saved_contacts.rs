@@ -1,14 +1,18 @@
 //! The contacts file, which lets a node restart without bootstrap nodes.
 
-use std::fs;
-use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
+use std::{fs, io};
 
-use kad_core::{Contact, NetworkId, NodeId};
+use kad_core::{Contact, NetworkId};
 use kad_net::WireAddress;
 use serde::{Deserialize, Serialize};
 
 use crate::atomic_file;
+use crate::storage::data_directory::DataDirectory;
+
+const FILE_NAME: &str = "contacts.json";
+const VERSION: u32 = 1;
 
 /// Saved contacts: more than an ordinary routing table has in a large network, and half a megabyte at most.
 const MAX_CONTACTS: usize = 1024;
@@ -21,25 +25,19 @@ const MAX_BYTES: u64 = 1 << 20;
 struct Snapshot {
     version: u32,
     network: String,
-    contacts: Vec<Saved>,
+    contacts: Vec<SavedContact>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Saved {
+struct SavedContact {
     id: String,
-    addresses: Vec<std::net::SocketAddr>,
+    addresses: Vec<SocketAddr>,
 }
 
-const VERSION: u32 = 1;
-
-/// Writes a new file and renames it, so that a crash leaves either the old or the new contacts.
-pub(crate) fn write<A: WireAddress>(
-    path: &Path,
-    network: &NetworkId,
-    contacts: &[Contact<A>],
-) -> io::Result<()> {
-    let saved = |contact: &Contact<A>| Saved {
+/// Replaces the file atomically. A failure is only logged.
+pub(crate) fn save<A: WireAddress>(files: &DataDirectory, network: &NetworkId, contacts: &[Contact<A>]) {
+    let saved = |contact: &Contact<A>| SavedContact {
         id: contact.id.to_string(),
         addresses: contact.address.sockets().to_vec(),
     };
@@ -48,22 +46,26 @@ pub(crate) fn write<A: WireAddress>(
         network: network.to_string(),
         contacts: contacts.iter().take(MAX_CONTACTS).map(saved).collect(),
     };
-    atomic_file::write_json(path, &snapshot)
-}
-
-/// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.
-pub(crate) fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> Vec<Contact<A>> {
-    match try_read(path, network) {
-        Ok(contacts) => contacts,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the saved contacts cannot be used");
-            Vec::new()
-        }
+    let path = files.path(FILE_NAME);
+    if let Err(error) = atomic_file::write_json(&path, &snapshot) {
+        tracing::warn!(path = %path.display(), %error, "the contacts could not be saved");
     }
 }
 
-fn try_read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<Contact<A>>> {
+/// Reads the contacts. An unreadable file is ignored with a warning: the node then needs a bootstrap node.
+pub(crate) fn load<A: WireAddress>(files: Option<&DataDirectory>, network: &NetworkId) -> Vec<Contact<A>> {
+    let Some(path) = files.map(|files| files.path(FILE_NAME)) else {
+        return Vec::new();
+    };
+    read(&path, network).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(path = %path.display(), %error, "the saved contacts cannot be used");
+        }
+        Vec::new()
+    })
+}
+
+fn read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<Contact<A>>> {
     if fs::metadata(path)?.len() > MAX_BYTES {
         return Err(io::Error::other("the file is too large"));
     }
@@ -73,26 +75,19 @@ fn try_read<A: WireAddress>(path: &Path, network: &NetworkId) -> io::Result<Vec<
             "the file is from another version or another network",
         ));
     }
-    let contact = |saved: Saved| {
-        let id: NodeId = saved.id.parse().ok()?;
-        Some(Contact {
-            id,
-            address: A::from_sockets(&saved.addresses)?,
-        })
+    let saved = snapshot.contacts.iter().take(MAX_CONTACTS);
+    let parse = |saved: &SavedContact| {
+        Some(Contact::new(
+            saved.id.parse().ok()?,
+            A::from_sockets(&saved.addresses)?,
+        ))
     };
-    Ok(snapshot
-        .contacts
-        .into_iter()
-        .take(MAX_CONTACTS)
-        .filter_map(contact)
-        .collect())
+    Ok(saved.filter_map(parse).collect())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::SocketAddr;
-
-    use kad_core::Parameters;
+    use kad_core::{NodeId, Parameters};
 
     use super::*;
 
@@ -100,6 +95,7 @@ mod tests {
     fn contacts_are_restored_and_damaged_files_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contacts.json");
+        let files = DataDirectory::open(dir.path()).unwrap();
         let network = NetworkId::new("test", &Parameters::default());
         let contacts: Vec<Contact<SocketAddr>> = (1..=3u16)
             .map(|n| {
@@ -109,12 +105,12 @@ mod tests {
                 )
             })
             .collect();
-        assert!(read::<SocketAddr>(&path, &network).is_empty());
-        write(&path, &network, &contacts).unwrap();
-        assert_eq!(read::<SocketAddr>(&path, &network), contacts);
+        assert!(load::<SocketAddr>(Some(&files), &network).is_empty());
+        save(&files, &network, &contacts);
+        assert_eq!(load::<SocketAddr>(Some(&files), &network), contacts);
         let other = NetworkId::new("other", &Parameters::default());
-        assert!(read::<SocketAddr>(&path, &other).is_empty());
+        assert!(load::<SocketAddr>(Some(&files), &other).is_empty());
         fs::write(&path, b"{\"version\":1").unwrap();
-        assert!(read::<SocketAddr>(&path, &network).is_empty());
+        assert!(load::<SocketAddr>(Some(&files), &network).is_empty());
     }
 }

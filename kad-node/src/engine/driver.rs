@@ -14,29 +14,28 @@ mod effects;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use kad_core::{
     Command, Contact, Event, Failure, Input, Kademlia, Keypair, Outbox, QueryId, Record, ReplyId, Request,
-    RequestId, Response, StoreId, StoreReply, UnixTime, Verdict,
+    RequestId, Response, UnixTime, Verdict,
 };
-use kad_net::{Inbound, Transport, wire::Codec};
+use kad_net::Transport;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-use crate::clock::{Clock, unix_now};
-use crate::engine::membership::{RecentContacts, TableState};
+use super::membership::{RecentContacts, TableState};
+use super::rpc::{Incoming, Rpc, VerifiedResponse, half_of_the_cores};
+use crate::clock::Clock;
 use crate::storage::Storage;
-use crate::storage::policy::Policy;
 
 /// Completions that wait for the driver. Further tasks wait until there is space.
 const MAX_COMPLETIONS: usize = 1024;
 /// Requests of peers that wait for the driver. The transport holds back further ones, up to its own limit.
 const MAX_INBOUND: usize = 256;
-/// Contacts that are dialled at their former addresses at once. Further moves are accepted unchecked.
+/// Contacts that are dialled at their former addresses at once. Further address changes are accepted unchecked.
 const MAX_ADDRESS_CHECKS: usize = 16;
 /// Inputs of one kind that are handled in one turn, so that no kind starves the others.
 const BATCH_SIZE: usize = 64;
@@ -46,17 +45,15 @@ const STALL_THRESHOLD: Duration = Duration::from_millis(50);
 /// After such a delay, timeouts are postponed by this, as answers may have arrived that are still being decoded.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(50);
 
-/// Where the event that ends a query goes.
-pub(crate) type Answer<A> = oneshot::Sender<Event<A>>;
-
 /// A closure that reads the state machine in the driver's task.
-pub(crate) type Look<A> = Box<dyn FnOnce(&Kademlia<A>) + Send>;
+pub(crate) type Inspector<A> = Box<dyn FnOnce(&Kademlia<A>) + Send>;
 
 /// Commands of a node to its driver.
 pub(crate) enum DriverCommand<A> {
+    /// Start a query; the answer is the event that ends it.
     Query {
         command: Command<A>,
-        answer: Answer<A>,
+        answer: oneshot::Sender<Event<A>>,
     },
     /// Cancel the queries whose callers have dropped their futures.
     Cancel,
@@ -64,7 +61,7 @@ pub(crate) enum DriverCommand<A> {
     Role {
         client_mode: bool,
     },
-    Look(Look<A>),
+    Look(Inspector<A>),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
     Pin {
         record: Record,
@@ -87,76 +84,36 @@ enum Requester<A, R> {
 }
 
 /// Results that tasks and the store send to the driver.
-pub(crate) enum Completion<A> {
-    /// Progress of a request in flight.
-    Progress {
-        id: RequestId,
-        sent: bool,
-    },
-    Response {
-        id: RequestId,
-        /// The verified address of the peer, if it differs from the one that was asked.
-        at: Option<A>,
-        response: Response<A>,
-        rtt: Option<Duration>,
-    },
-    Failure {
-        id: RequestId,
-        failure: Failure,
-    },
-    Store {
-        id: StoreId,
-        reply: StoreReply,
-    },
-    /// A contact that was seen at another address still answers at its former one.
-    Stays {
-        contact: Contact<A>,
-        not_at: A,
-    },
-    /// The contact no longer answers at its former address.
-    Gone {
-        contact: Contact<A>,
-    },
+enum Completion<A> {
+    /// A request to a peer has ended.
+    Request(RequestId, Result<VerifiedResponse<A>, Failure>),
+    /// Any other result, which the state machine gets unchanged.
+    Input(Input<A>),
 }
 
-/// A decoded request of a peer.
-pub(crate) struct Incoming<A, R> {
-    from: Contact<A>,
-    client_mode: bool,
-    request: Request,
-    reply: R,
-}
-
-/// The parts of a driver.
+/// The parts of a driver that the builder provides.
 pub(crate) struct DriverParts<T: Transport> {
     pub(crate) machine: Kademlia<T::Address>,
     pub(crate) clock: Clock,
-    pub(crate) transport: Arc<T>,
-    pub(crate) codec: Codec,
-    pub(crate) client_mode: bool,
-    pub(crate) policy: Arc<Policy>,
+    pub(crate) rpc: Arc<Rpc<T>>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) reader: Reader,
     pub(crate) commands: mpsc::Receiver<DriverCommand<T::Address>>,
     pub(crate) events: broadcast::Sender<Event<T::Address>>,
-    /// Whether the node has contacts, and has joined.
     pub(crate) table_state: watch::Sender<TableState>,
-    /// Contacts to join through when all others are lost.
     pub(crate) recent_contacts: RecentContacts<T::Address>,
     /// Signs renewals of the node's own records.
     pub(crate) keypair: Keypair,
-    /// Counts the bytes that comparisons and the resulting fetches took.
-    pub(crate) repair_bytes: Arc<AtomicU64>,
 }
 
 /// The driver. [`Driver::run`] ends on [`DriverCommand::Shutdown`], or when the last [`Node`](crate::Node) is dropped.
 pub(crate) struct Driver<T: Transport> {
     parts: DriverParts<T>,
     outbox: Outbox<T::Address>,
-    /// When the state machine wants its next timeout.
+    /// When the next [`Input::Timeout`] is due.
     deadline: Instant,
     completions: mpsc::Sender<Completion<T::Address>>,
-    queries: HashMap<QueryId, Answer<T::Address>>,
+    queries: HashMap<QueryId, oneshot::Sender<Event<T::Address>>>,
     /// The tasks of requests in flight; the state machine limits their number.
     requests: HashMap<RequestId, AbortHandle>,
     /// Requests that wait for their response; the transport limits those of peers.
@@ -176,12 +133,7 @@ impl<T: Transport> Driver<T> {
     pub(crate) async fn run(parts: DriverParts<T>) -> Kademlia<T::Address> {
         let (completions, mut completed) = mpsc::channel(MAX_COMPLETIONS);
         let (inbound, mut incoming) = mpsc::channel(MAX_INBOUND);
-        let accepting = tokio::spawn(accept(
-            parts.transport.clone(),
-            parts.codec.clone(),
-            parts.policy.clone(),
-            inbound,
-        ));
+        let accepting = tokio::spawn(parts.rpc.clone().accept(inbound));
         let mut driver = Self {
             parts,
             outbox: Outbox::new(),
@@ -196,8 +148,8 @@ impl<T: Transport> Driver<T> {
             own_id_dialled: None,
         };
         let mut commands = Vec::with_capacity(BATCH_SIZE);
-        let mut done = Vec::with_capacity(BATCH_SIZE);
-        let mut asked = Vec::with_capacity(BATCH_SIZE);
+        let mut results = Vec::with_capacity(BATCH_SIZE);
+        let mut requests = Vec::with_capacity(BATCH_SIZE);
         let timer = tokio::time::sleep_until(driver.deadline);
         tokio::pin!(timer);
         let mut running = true;
@@ -205,35 +157,34 @@ impl<T: Transport> Driver<T> {
         while running {
             tokio::select! {
                 biased;
-                _ = completed.recv_many(&mut done, BATCH_SIZE) => {
-                    for completion in done.drain(..) {
+                _ = completed.recv_many(&mut results, BATCH_SIZE) => {
+                    for completion in results.drain(..) {
                         driver.complete(completion);
                     }
                 }
                 () = &mut timer => {
                     // Postpone each timeout only once, or a busy machine would have no timeouts.
                     if catching_up.is_none() && timer.deadline().elapsed() > STALL_THRESHOLD {
-                        catching_up = Some(tokio::time::Instant::now() + CATCH_UP_DELAY);
+                        catching_up = Some(Instant::now() + CATCH_UP_DELAY);
                     } else {
                         catching_up = None;
                         driver.feed(Input::Timeout);
                     }
                 }
-                taken = driver.parts.commands.recv_many(&mut commands, BATCH_SIZE) => {
-                    running = taken > 0;
-                    for order in commands.drain(..) {
-                        running &= driver.execute(order);
+                count = driver.parts.commands.recv_many(&mut commands, BATCH_SIZE) => {
+                    running = count > 0;
+                    for command in commands.drain(..) {
+                        running &= driver.execute(command);
                     }
                 }
-                taken = incoming.recv_many(&mut asked, BATCH_SIZE) => {
-                    running = taken > 0;
-                    for Incoming { from, client_mode, request, reply } in asked.drain(..) {
+                count = incoming.recv_many(&mut requests, BATCH_SIZE) => {
+                    running = count > 0;
+                    for Incoming { from, client_mode, request, reply } in requests.drain(..) {
                         driver.serve(from, client_mode, request, Requester::Peer(reply));
                     }
                 }
             }
-            let deadline = driver.deadline;
-            let deadline = catching_up.map_or(deadline, |until| deadline.max(until));
+            let deadline = catching_up.map_or(driver.deadline, |until| driver.deadline.max(until));
             if timer.deadline() != deadline {
                 timer.as_mut().reset(deadline);
             }
@@ -249,34 +200,32 @@ impl<T: Transport> Driver<T> {
     }
 
     fn complete(&mut self, completion: Completion<T::Address>) {
-        let input = match completion {
-            Completion::Progress { id, sent } => Input::Progress { id, sent },
-            Completion::Response {
+        match completion {
+            Completion::Request(
                 id,
-                at,
-                response,
-                rtt,
-            } => {
+                Ok(VerifiedResponse {
+                    response,
+                    rtt,
+                    proven,
+                }),
+            ) => {
                 self.requests.remove(&id);
-                if let Some(address) = at {
+                if let Some(address) = proven {
                     self.feed(Input::Proven { id, address });
                 }
-                Input::Response { id, response, rtt }
+                self.feed(Input::Response { id, response, rtt });
             }
-            Completion::Failure { id, failure } => {
+            Completion::Request(id, Err(failure)) => {
                 self.requests.remove(&id);
-                Input::Failure { id, failure }
+                self.feed(Input::Failure { id, failure });
             }
-            Completion::Store { id, reply } => Input::Store { id, reply },
-            Completion::Stays { contact, not_at } => Input::Stays { contact, not_at },
-            Completion::Gone { contact } => Input::Gone { contact },
-        };
-        self.feed(input);
+            Completion::Input(input) => self.feed(input),
+        }
     }
 
-    /// Executes an order; returns false for a shutdown.
-    fn execute(&mut self, order: DriverCommand<T::Address>) -> bool {
-        match order {
+    /// Executes a command; returns false for a shutdown.
+    fn execute(&mut self, command: DriverCommand<T::Address>) -> bool {
+        match command {
             DriverCommand::Query { command, answer } => {
                 let now = self.parts.clock.now();
                 let query = self.parts.machine.query(now, command, &mut self.outbox);
@@ -289,12 +238,8 @@ impl<T: Transport> Driver<T> {
                     self.feed(Input::Cancel { query });
                 }
             }
-            DriverCommand::Role { client_mode } => {
-                // Set first, as requests that the state machine sends in response must carry the new mode.
-                self.parts.client_mode = client_mode;
-                self.feed(Input::Role { client_mode });
-            }
-            DriverCommand::Look(look) => look(&self.parts.machine),
+            DriverCommand::Role { client_mode } => self.feed(Input::Role { client_mode }),
+            DriverCommand::Look(inspect) => inspect(&self.parts.machine),
             DriverCommand::Pin { record, due, answer } => self.pin(record, due, answer),
             DriverCommand::Serve {
                 from,
@@ -334,67 +279,4 @@ impl<T: Transport> Driver<T> {
         self.queries.clear();
         self.parts.machine
     }
-}
-
-/// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a task of its own, as
-/// hashes and signatures take long to verify: 4 ms for 64 signed records. At most half of the processor cores do so, so
-/// that a flood of them delays no other request.
-async fn accept<T: Transport>(
-    transport: Arc<T>,
-    codec: Codec,
-    policy: Arc<Policy>,
-    inbound: mpsc::Sender<Incoming<T::Address, T::Reply>>,
-) {
-    let verifying = half_of_the_cores();
-    while let Some(Inbound { from, frame, reply }) = transport.accept().await {
-        let is_store = Codec::is_store(&frame);
-        let admitted = admit(codec.clone(), policy.clone(), from, frame, reply, inbound.clone());
-        if is_store {
-            let verifying = verifying.clone();
-            tokio::spawn(async move {
-                // The semaphore is never closed.
-                let _permit = verifying.acquire_owned().await;
-                admitted.await;
-            });
-        } else {
-            admitted.await;
-        }
-    }
-}
-
-async fn admit<A: kad_net::WireAddress, R: kad_net::Reply>(
-    codec: Codec,
-    policy: Arc<Policy>,
-    from: Contact<A>,
-    frame: bytes::Bytes,
-    reply: R,
-    inbound: mpsc::Sender<Incoming<A, R>>,
-) {
-    match codec.decode_request(unix_now(), frame) {
-        Ok(decoded) => {
-            let incoming = Incoming {
-                from,
-                client_mode: decoded.client_mode,
-                request: policy.of_request(decoded.request),
-                reply,
-            };
-            // If the driver has stopped, the reply is dropped, which notifies the peer.
-            let _ = inbound.send(incoming).await;
-        }
-        Err(error) => {
-            tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
-            let refusal: Response<A> = Response::Rejected(error.rejection());
-            if let Ok(frame) = codec.encode_response(unix_now(), &refusal) {
-                // A peer that does not read the refusal must not delay others. The transport limits the number of these
-                // tasks.
-                tokio::spawn(reply.send(frame));
-            }
-        }
-    }
-}
-
-/// A limit for work that needs the processor, and that peers can cause.
-fn half_of_the_cores() -> Arc<Semaphore> {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    Arc::new(Semaphore::new(cores.div_ceil(2)))
 }

@@ -1,10 +1,10 @@
-//! Commands to the driver, and their outcomes.
+//! Handles through which the application and the tasks of a node send commands to the driver.
 
 use std::time::Duration;
 
 use kad_core::{Command, Contact, Event, Kademlia, Outcome, QueryError, QueryId, QueryStats, outcome};
-use kad_net::nat::reachability::Role;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
 
 use crate::engine::driver::DriverCommand;
 use crate::engine::membership::{JoinState, TableState};
@@ -15,9 +15,11 @@ use crate::error::NodeError;
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends commands to the driver and waits for their outcome.
+#[derive(Clone)]
 pub(crate) struct DriverHandle<A> {
     commands: mpsc::Sender<DriverCommand<A>>,
-    start: Option<Startup>,
+    /// If set, queries of a starting node wait for the first contact.
+    startup: Option<Startup>,
 }
 
 /// The progress of a starting node.
@@ -34,22 +36,9 @@ impl Startup {
 
     /// Waits for the first contact while the node joins; returns whether there is one.
     async fn first_contact(mut self) -> bool {
-        let first = async {
-            tokio::select! {
-                known = self.table_state.wait_for(|&table_state| table_state > TableState::Empty) => known.is_ok(),
-                _ = self.join.wait_for(|state| *state != JoinState::Joining) => false,
-            }
-        };
-        let first = tokio::time::timeout(FIRST_CONTACT_TIMEOUT, first);
-        first.await.unwrap_or(false)
-    }
-}
-
-impl<A> Clone for DriverHandle<A> {
-    fn clone(&self) -> Self {
-        Self {
-            commands: self.commands.clone(),
-            start: self.start.clone(),
+        tokio::select! {
+            result = self.table_state.wait_for(|state| *state > TableState::Empty) => result.is_ok(),
+            _ = self.join.wait_for(|state| *state != JoinState::Joining) => false,
         }
     }
 }
@@ -70,24 +59,14 @@ impl<A> Drop for CancelOnDrop<'_, A> {
 }
 
 impl<A: Clone> DriverHandle<A> {
-    pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>) -> Self {
-        Self {
-            commands,
-            start: None,
-        }
+    pub(crate) fn new(commands: mpsc::Sender<DriverCommand<A>>, startup: Option<Startup>) -> Self {
+        Self { commands, startup }
     }
 
-    /// Makes queries of a starting node wait for the first contact.
-    pub(crate) fn with_startup(self, start: Startup) -> Self {
-        Self {
-            start: Some(start),
-            ..self
-        }
-    }
-
+    /// Like [`query`](Self::query), without the id.
     pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<(T, QueryStats), NodeError> {
-        let (_, outcome, effort) = self.query(command).await?;
-        Ok((outcome, effort))
+        let (_, outcome, stats) = self.query(command).await?;
+        Ok((outcome, stats))
     }
 
     /// Runs a command, and returns its outcome and its id in events. While the node starts, a command that fails for
@@ -96,16 +75,16 @@ impl<A: Clone> DriverHandle<A> {
         &self,
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
-        let Some(start) = self.start.as_ref().filter(|start| !start.is_over()) else {
+        let Some(startup) = self.startup.as_ref().filter(|startup| !startup.is_over()) else {
             return self.query_once(command).await;
         };
         match self.query_once(command.clone()).await {
             Err(NodeError::Query(QueryError::NoContacts)) => {}
             ended => return ended,
         }
-        match start.clone().first_contact().await {
-            true => self.query_once(command).await,
-            false => Err(QueryError::NoContacts.into()),
+        match timeout(FIRST_CONTACT_TIMEOUT, startup.clone().first_contact()).await {
+            Ok(true) => self.query_once(command).await,
+            Ok(false) | Err(_) => Err(QueryError::NoContacts.into()),
         }
     }
 
@@ -114,10 +93,7 @@ impl<A: Clone> DriverHandle<A> {
         command: Command<A>,
     ) -> Result<(QueryId, T, QueryStats), NodeError> {
         let (answer, outcome) = oneshot::channel();
-        self.commands
-            .send(DriverCommand::Query { command, answer })
-            .await
-            .map_err(|_| NodeError::Stopped)?;
+        self.order(DriverCommand::Query { command, answer }).await?;
         let mut guard = CancelOnDrop {
             commands: &self.commands,
             is_running: true,
@@ -144,8 +120,8 @@ impl<A: Clone> DriverHandle<A> {
         }
     }
 
-    pub(crate) async fn order(&self, order: DriverCommand<A>) -> Result<(), NodeError> {
-        self.commands.send(order).await.map_err(|_| NodeError::Stopped)
+    pub(crate) async fn order(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+        self.commands.send(command).await.map_err(|_| NodeError::Stopped)
     }
 }
 
@@ -156,97 +132,74 @@ fn outcome_of<A, T: Outcome<A>>(event: Option<Event<A>>) -> Result<(QueryId, T, 
 }
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
+#[derive(Clone)]
 pub(crate) struct WeakDriverHandle<A> {
     commands: mpsc::WeakSender<DriverCommand<A>>,
 }
 
 impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
-    fn upgrade(&self) -> Option<DriverHandle<A>> {
-        Some(DriverHandle {
-            commands: self.commands.upgrade()?,
-            start: None,
-        })
+    /// Keeps the node alive only until the command is queued.
+    pub(crate) async fn send(&self, command: DriverCommand<A>) -> Result<(), NodeError> {
+        let commands = self.commands.upgrade().ok_or(NodeError::Stopped)?;
+        commands.send(command).await.map_err(|_| NodeError::Stopped)
     }
 
     /// Whether the node has stopped, or is about to.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_stopped(&self) -> bool {
         self.commands
             .upgrade()
             .is_none_or(|commands| commands.is_closed())
     }
 
-    /// Runs a command, and returns its outcome. Dropping the future does not cancel it at once: callers
-    /// stop with the node.
+    /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop with
+    /// the node.
     pub(crate) async fn ask<T: Outcome<A>>(&self, command: Command<A>) -> Result<T, NodeError> {
-        let engine = self.upgrade().ok_or(NodeError::Stopped)?;
         let (answer, outcome) = oneshot::channel();
-        engine.order(DriverCommand::Query { command, answer }).await?;
-        drop(engine); // Do not keep the node alive while waiting.
+        self.send(DriverCommand::Query { command, answer }).await?;
         Ok(outcome_of(outcome.await.ok())?.1)
     }
 
-    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<usize, NodeError> {
-        let outcome::Bootstrapped { contacts } = self.ask(Command::Bootstrap { contacts }).await?;
-        Ok(contacts)
+    pub(crate) async fn bootstrap(&self, contacts: Vec<Contact<A>>) -> Result<(), NodeError> {
+        let outcome::Bootstrapped { .. } = self.ask(Command::Bootstrap { contacts }).await?;
+        Ok(())
     }
 
     /// Whether a peer answers a PING. It then becomes a contact, if the routing table has space.
     #[cfg(any(feature = "mainline", feature = "mdns"))]
     pub(crate) async fn ping(&self, contact: Contact<A>) -> bool {
-        self.ask::<outcome::Pong<A>>(Command::Ping { contact })
-            .await
-            .is_ok()
-    }
-
-    /// Shuts the driver down.
-    pub(crate) async fn shut_down(&self) {
-        if let Some(engine) = self.upgrade() {
-            // The driver may have stopped already.
-            let _ = engine.order(DriverCommand::Shutdown).await;
-        }
-    }
-
-    /// Switches the driver to server or client mode.
-    pub(crate) async fn set_role(&self, role: Role) -> Result<(), NodeError> {
-        let engine = self.upgrade().ok_or(NodeError::Stopped)?;
-        let client_mode = role == Role::Client;
-        engine.order(DriverCommand::Role { client_mode }).await
+        let pong: Result<outcome::Pong<A>, _> = self.ask(Command::Ping { contact }).await;
+        pong.is_ok()
     }
 
     /// The contacts of the routing table; `None` if the node has stopped.
     pub(crate) async fn contacts(&self) -> Option<Vec<Contact<A>>> {
-        self.look(|machine| {
-            let contacts = machine.table().contacts();
-            contacts.map(|entry| entry.contact.clone()).collect()
-        })
-        .await
+        self.inspect(contacts_of).await
     }
 
     /// The estimated number of nodes, this one included; `None` if the node has stopped.
     pub(crate) async fn network_size(&self) -> Option<u64> {
-        self.look(|machine| {
-            let contacts = machine.table().len() as u64 + 1;
-            machine
-                .network_size()
-                .map_or(contacts, |size| size.nodes.max(contacts))
-        })
-        .await
+        let estimate = |machine: &Kademlia<A>| {
+            let known = machine.table().len() as u64 + 1;
+            machine.network_size().map_or(known, |size| size.nodes.max(known))
+        };
+        self.inspect(estimate).await
     }
 
     /// Reads from the state machine; `None` if the node has stopped.
-    pub(crate) async fn look<T: Send + 'static>(
+    async fn inspect<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
+        read: impl FnOnce(&Kademlia<A>) -> T + Send + 'static,
     ) -> Option<T> {
-        let (answer, seen) = oneshot::channel();
-        let look = move |machine: &Kademlia<A>| {
-            // The caller may have dropped the future.
-            let _ = answer.send(look(machine));
-        };
-        self.upgrade()?
-            .order(DriverCommand::Look(Box::new(look)))
-            .await
-            .ok()?;
-        seen.await.ok()
+        let (answer, result) = oneshot::channel();
+        // The caller may have dropped the future.
+        let inspector = move |machine: &Kademlia<A>| drop(answer.send(read(machine)));
+        self.send(DriverCommand::Look(Box::new(inspector))).await.ok()?;
+        result.await.ok()
     }
+}
+
+/// The contacts in the routing table of a state machine.
+pub(crate) fn contacts_of<A: kad_net::WireAddress>(machine: &Kademlia<A>) -> Vec<Contact<A>> {
+    let entries = machine.table().contacts();
+    entries.map(|entry| entry.contact.clone()).collect()
 }

@@ -73,7 +73,7 @@ async fn a_node_neither_stores_nor_reads_nor_publishes_what_its_application_refu
     // A local put fails with the reason, before any peer is asked.
     let sent = strict.stats().await.unwrap().core.requests_sent;
     let put = strict.put("bad", PutOptions::default()).await.unwrap_err();
-    assert_eq!(put.to_string(), "this node does not want it: it is a bad word");
+    assert_eq!(put.to_string(), "this node refuses it: it is a bad word");
     assert_eq!(strict.stats().await.unwrap().core.requests_sent, sent);
 
     // It does not read such a record from other holders, but a less strict node does.

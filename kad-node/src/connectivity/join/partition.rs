@@ -12,27 +12,25 @@ use std::time::Duration;
 use kad_core::{Command, Contact, NodeId, outcome};
 use kad_net::{Transport, WireAddress};
 
-use super::Joiner;
 use crate::engine::handle::WeakDriverHandle;
-use crate::peer::identify;
+use crate::peer::{Peer, identify};
 
 /// The interval in which a joined node may ask a bootstrap node; the whole network sends one request in it on average.
 pub(super) const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<T: Transport> Joiner<T> {
-    /// Asks a bootstrap node with the probability above, and joins through it if it belongs to another partition.
-    pub(super) async fn check_for_partition(&self) {
-        let Some(size) = self.engine.network_size().await else {
-            return;
-        };
-        let (Some(0), Some(which)) = (random_below(size), random_below(self.peers.len() as u64)) else {
-            return;
-        };
-        let (peer, own) = (&self.peers[which as usize], self.transport.local().id);
-        match identify(&*self.transport, peer, own).await {
-            Ok(contact) => merge_partitions(&self.engine, own, contact).await,
-            Err(why) => tracing::debug!(why, "a bootstrap node does not answer"),
-        }
+/// Asks a random bootstrap node with the probability above, and joins through it if it belongs to another partition.
+pub(super) async fn check_for_partition<T: Transport>(
+    transport: &T,
+    engine: &WeakDriverHandle<T::Address>,
+    peers: &[Peer],
+) {
+    let size = engine.network_size().await.unwrap_or_default();
+    let (Some(0), Some(index)) = (random_below(size), random_below(peers.len() as u64)) else {
+        return;
+    };
+    match identify(transport, &peers[index as usize]).await {
+        Ok(contact) => merge_partitions(engine, transport.local().id, contact).await,
+        Err(why) => tracing::debug!(why, "a bootstrap node does not answer"),
     }
 }
 
@@ -55,14 +53,12 @@ pub(crate) async fn merge_partitions<A: WireAddress>(
     let is_new = |one: &Contact<A>| one.id != own && known.iter().all(|other| other.id != one.id);
     if closer.iter().any(is_new) {
         tracing::debug!(peer = %contact.id, "joining again: a member knows unknown nodes near to this one");
-        // A failure is repeated in some minutes.
+        // After a failure, a later check tries again.
         let _ = engine.bootstrap(vec![contact]).await;
     }
 }
 
 /// A uniform random number below `bound`; `None` if `bound` is 0, or without entropy.
 pub(crate) fn random_below(bound: u64) -> Option<u64> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).ok()?;
-    u64::from_be_bytes(bytes).checked_rem(bound)
+    getrandom::u64().ok()?.checked_rem(bound)
 }

@@ -1,7 +1,6 @@
 use kad_core::{Command, Event, Finished, Keypair, QueryId, QueryStats, outcome};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use super::*;
 use crate::engine::driver::DriverCommand;
@@ -14,7 +13,7 @@ struct Fixture {
     commands: mpsc::Receiver<DriverCommand<Address>>,
     _engine: DriverHandle<Address>,
     table_state: watch::Sender<TableState>,
-    network_changes: watch::Sender<u64>,
+    network_changes: watch::Sender<()>,
     reachability: watch::Sender<Reachability<Address>>,
     state: watch::Receiver<JoinState>,
     _network: Network,
@@ -25,15 +24,15 @@ fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
     let id = |n: u8| Keypair::from_secret(&[n; 32]).node_id();
     let transport = network.join(id(1), "10.0.0.1:4000".parse().unwrap());
     let contact = Contact::new(id(2), "10.0.0.2:4000".parse().unwrap());
-    let (order, commands) = mpsc::channel(8);
-    let engine = DriverHandle::new(order);
+    let (command_sender, commands) = mpsc::channel(8);
+    let engine = DriverHandle::new(command_sender, None);
     let (table_state, table_states) = watch::channel(TableState::Empty);
     let reachability = watch::Sender::new(Reachability {
         role: crate::Role::Client,
         probe_progress: Default::default(),
         peer_record: Default::default(),
     });
-    let (network_changes, moving) = watch::channel(0);
+    let (network_changes, change_receiver) = watch::channel(());
     let (sender, state) = watch::channel(JoinState::Joining);
     let recent_contacts = remembers_contact.then_some(contact);
     let joiner = Joiner {
@@ -41,14 +40,13 @@ fn fixture(remembers_contact: bool, uses_mdns: bool) -> Fixture {
         engine: engine.downgrade(),
         peers: Vec::new(),
         uses_mdns,
-        network_changes: Some(moving),
+        table_state: table_states,
         reachability: Some(reachability.subscribe()),
-        recent_contacts: Arc::new(std::sync::Mutex::new(recent_contacts.into_iter().collect())),
+        recent_contacts: RecentContacts::new(recent_contacts.into_iter().collect()),
         state: sender,
-        proof: None,
         bootstrap_failed: None,
     };
-    tokio::spawn(joiner.run(table_states));
+    tokio::spawn(joiner.run(None, change_receiver));
     Fixture {
         commands,
         _engine: engine,
@@ -103,11 +101,10 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
         engine: fixture._engine.downgrade(),
         peers: Vec::new(),
         uses_mdns: false,
-        network_changes: None,
+        table_state: fixture.table_state.subscribe(),
         reachability: None,
-        recent_contacts: Arc::default(),
+        recent_contacts: RecentContacts::new(Vec::new()),
         state: watch::channel(JoinState::Joining).0,
-        proof: None,
         bootstrap_failed: None,
     };
     let began = Instant::now();
@@ -118,11 +115,11 @@ async fn an_unresponsive_bootstrap_node_does_not_delay_joining_through_another()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_joins_again_after_a_move_and_after_the_loss_of_all_contacts() {
+async fn a_node_joins_again_after_a_change_of_network_and_after_the_loss_of_all_contacts() {
     let mut fixture = fixture(true, false);
     fixture.answer_bootstrap().await;
     fixture.wait_for_state(&JoinState::Joined).await;
-    fixture.network_changes.send_replace(1);
+    fixture.network_changes.send_replace(());
     fixture.answer_bootstrap().await;
     fixture.wait_for_state(&JoinState::Joined).await;
     fixture.table_state.send_replace(TableState::Empty);

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kad_core::Now;
 use kad_core::mainline::{Answer, Client, OperationId, Output};
@@ -49,6 +48,7 @@ pub(crate) struct Dht {
     operations: mpsc::Sender<Operation>,
     /// The contacts of the clients after their latest operations.
     contacts: watch::Receiver<Vec<SocketAddr>>,
+    pub(super) clock: Clock,
     entry_points: Vec<Peer>,
     /// The file of saved nodes.
     file: Option<PathBuf>,
@@ -66,7 +66,7 @@ impl Dht {
         let clock = Clock::new();
         let client = || {
             let mut secret = [0; 32];
-            getrandom::fill(&mut secret).map_err(|error| io::Error::other(error.to_string()))?;
+            getrandom::fill(&mut secret).map_err(io::Error::other)?;
             io::Result::Ok(Client::new(scope, secret, clock.now()))
         };
         let (operations, waiting) = mpsc::channel(MAX_OPERATIONS);
@@ -75,6 +75,7 @@ impl Dht {
         Ok(Self {
             operations,
             contacts,
+            clock,
             entry_points,
             file,
         })
@@ -86,41 +87,36 @@ impl Dht {
         family: Family,
         start: impl FnOnce(&mut Client, Now) -> OperationId + Send + 'static,
     ) -> Vec<Answer> {
-        let (start, (answers, finished)) = (Box::new(start), oneshot::channel());
+        let (answers, finished) = oneshot::channel();
+        let start = Box::new(start);
+        let operation = Operation {
+            family,
+            start,
+            answers,
+        };
         // Both fail only while the runtime shuts down.
-        let _ = self
-            .operations
-            .send(Operation {
-                family,
-                start,
-                answers,
-            })
-            .await;
+        let _ = self.operations.send(operation).await;
         finished.await.unwrap_or_default()
     }
 
     /// Gets first contacts where they are missing, and returns the families that have some.
     pub(super) async fn connect(&self) -> Result<Vec<Family>, JoinError> {
-        let mut attempts: FuturesUnordered<_> = FAMILIES
-            .map(|family| self.bootstrap(family))
-            .into_iter()
-            .collect();
+        let mut attempts = FuturesUnordered::from_iter(FAMILIES.map(|family| self.bootstrap(family)));
         let mut unresolved = Vec::new();
         while let Some(attempt) = attempts.next().await {
             match attempt {
                 Err(errors) => unresolved = errors,
                 Ok(()) => {
                     let _ = timeout(OTHER_FAMILY_TIMEOUT, attempts.next()).await;
-                    return Ok(FAMILIES
-                        .into_iter()
-                        .filter(|family| self.has_contacts(*family))
-                        .collect());
+                    let connected = FAMILIES.into_iter().filter(|family| self.has_contacts(*family));
+                    return Ok(connected.collect());
                 }
             }
         }
         Err(self.unreachable(&unresolved))
     }
 
+    /// The error if no node answers. It names the entry points, or the reason if none of their names was resolved.
     pub(super) fn unreachable(&self, unresolved: &[String]) -> JoinError {
         let reasons = match unresolved.len() == self.entry_points.len() {
             true => unresolved.iter().take(1).cloned().collect(),
@@ -130,10 +126,8 @@ impl Dht {
     }
 
     fn has_contacts(&self, family: Family) -> bool {
-        self.contacts
-            .borrow()
-            .iter()
-            .any(|contact| Family::of(contact.ip()) == family)
+        let contacts = self.contacts.borrow();
+        contacts.iter().any(|contact| Family::of(contact.ip()) == family)
     }
 
     /// Asks the saved nodes, and the entry points only if none of those answers: entry points serve all clients in the
@@ -162,16 +156,6 @@ impl Dht {
         Err(unresolved)
     }
 
-    /// Runs one operation for each input at once.
-    pub(super) async fn run_each<I: Clone + Send + 'static>(
-        &self,
-        inputs: impl IntoIterator<Item = (Family, I)>,
-        start: fn(&mut Client, Now, I) -> OperationId,
-    ) -> Vec<Vec<Answer>> {
-        let run = |(family, input)| self.run(family, move |client, now| start(client, now, input));
-        join_all(inputs.into_iter().map(run).collect::<Vec<_>>()).await
-    }
-
     /// Saves the contacts for the next start.
     pub(super) async fn save(&self) {
         let contacts = self.contacts.borrow().clone();
@@ -187,7 +171,7 @@ impl Dht {
 
 /// The saved nodes. A missing or damaged file costs only a query to the entry points.
 fn read(file: &Path) -> Vec<SocketAddr> {
-    let is_small = std::fs::metadata(file).is_ok_and(|about| about.len() <= MAX_SAVED_BYTES);
+    let is_small = std::fs::metadata(file).is_ok_and(|metadata| metadata.len() <= MAX_SAVED_BYTES);
     let bytes = is_small.then(|| std::fs::read(file).ok()).flatten();
     serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Which of the addresses under an info hash are dialled.
 //!
 //! Any host can announce itself, and any holder can name any address. A false entry costs its victim eight datagrams
-//! and this node five seconds. So holders and hosts take turns, and each failed dial is charged to both.
+//! and this node five seconds. So dials alternate between holders and hosts, and each failed dial is charged to both.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,12 +27,12 @@ const MAX_PER_HOLDER: usize = 4;
 const MAX_PER_HOST: usize = 8;
 const MAX_PER_GROUP: usize = 16;
 
-/// Dials that are remembered; the oldest successful one is dropped.
+/// Dials that are kept in the history; the oldest successful one is dropped.
 const MAX_HISTORY: usize = 256;
 
 const WINDOW: Duration = Duration::from_secs(3600);
 
-/// The pause before an address is dialled again, which quadruples each time. The first is shorter than a NAT keeps the
+/// The delay before an address is dialled again, which quadruples each time. The first is shorter than a NAT keeps the
 /// mapping of a dial (30 s on Linux), so that the dials of two nodes behind NATs overlap.
 const FIRST_REDIAL_DELAY: Duration = Duration::from_secs(20);
 
@@ -92,21 +92,13 @@ impl Entries {
             let counts = DialCounts::of(&self.dials, self.lookup);
             // New addresses first, then hosts and holders with few failures, near holders, and addresses that many name.
             let rank = |position: usize, holder: SocketAddr, to: SocketAddr| {
-                let rank = (
-                    counts.rank(now, holder, to)?,
-                    position,
-                    Reverse(*votes.get(&to)?),
-                    self.order.hash_one(to),
-                );
-                Some((rank, holder, to))
+                let (history, votes) = (counts.rank(now, holder, to)?, Reverse(*votes.get(&to)?));
+                Some(((history, position, votes, self.order.hash_one(to)), holder, to))
             };
-            let proposals = self
-                .holders
-                .iter()
-                .enumerate()
-                .flat_map(|(position, (holder, entries))| {
-                    entries.iter().filter_map(move |to| rank(position, *holder, *to))
-                });
+            let holders = self.holders.iter().enumerate();
+            let proposals = holders.flat_map(|(position, (holder, entries))| {
+                entries.iter().filter_map(move |to| rank(position, *holder, *to))
+            });
             let Some((_, holder, to)) = proposals.min() else {
                 break;
             };
@@ -150,7 +142,7 @@ fn accounts(lookup: u64, holder: SocketAddr, to: SocketAddr) -> [(Account, usize
     ]
 }
 
-/// The remembered dials, counted.
+/// The counts of the recent dials.
 struct DialCounts {
     lookup: u64,
     failures: BTreeMap<Account, usize>,
@@ -176,8 +168,8 @@ impl DialCounts {
     }
 
     /// The earlier dials to an address, and the failures of its host and its holder; `None` if it may not be dialled
-    /// now. Repeated dials use only half of each limit, so that new entries find room beside those of members that have
-    /// left.
+    /// now. Repeated dials use only half of each limit, so that entries of members that have left do not block new
+    /// ones.
     fn rank(&self, now: Instant, holder: SocketAddr, to: SocketAddr) -> Option<(u32, usize, usize)> {
         let (tries, latest) = self.tries.get(&to).copied().unwrap_or_default();
         if tries > 0 && now.since(latest) < FIRST_REDIAL_DELAY.saturating_mul(4_u32.saturating_pow(tries - 1))

@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
-use kad_core::mainline::{Answer, Id, Item};
+use kad_core::mainline::{Answer, Client, Id, Item};
 use kad_core::{Contact, Keypair, NodeId, PublicKey};
 use kad_net::nat::candidates::{Candidate, CandidateKind};
 use kad_net::nat::observation::Family;
 use kad_net::peer_record::PeerRecord;
-use kad_net::quic::{QuicAddress, QuicTransport};
+use kad_net::quic::{NetworkReport, QuicAddress, QuicTransport};
 use kad_net::wire::Scope;
 use kad_net::{Transport as _, WireAddress};
 use tokio::sync::watch;
@@ -30,15 +30,16 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::dht::Dht;
 use super::entries::Entries;
 use super::rendezvous::Rendezvous;
-use crate::clock::{Clock, unix_now};
-use crate::connectivity::join::{merge_partitions, moved, random_below};
+use crate::clock::unix_now;
+use crate::connectivity::backoff::Backoff;
+use crate::connectivity::join::partition::{merge_partitions, random_below};
 use crate::connectivity::role::{Role, RoleChoice};
 use crate::engine::handle::WeakDriverHandle;
-use crate::engine::membership::{JoinState, TableState};
+use crate::engine::membership::{JoinState, TableState, wait_until};
 use crate::error::JoinError;
 use crate::peer::identify_at;
 
-/// The longest interval of rounds, less up to a quarter. Holders forget announcements after 30 to 45 minutes.
+/// The longest interval of rounds, less up to a quarter. Holders drop announcements after 30 to 45 minutes.
 const ROUND_INTERVAL: Duration = Duration::from_secs(25 * 60);
 
 /// The interval after the first round without a member; it doubles up to [`ROUND_INTERVAL`].
@@ -70,7 +71,7 @@ const ANNOUNCERS: u64 = 20;
 /// Contacts whose NAT mappings each poll keeps open.
 const MAX_PINGED: usize = 8;
 
-/// The task; see the module.
+/// The task that searches for members, and announces this node.
 pub(crate) struct Search<A> {
     pub(crate) dht: Dht,
     pub(crate) rendezvous: Rendezvous,
@@ -88,17 +89,9 @@ pub(crate) struct Search<A> {
     pub(crate) join: watch::Sender<JoinState>,
 }
 
-/// What starts a round before its time.
-pub(crate) struct Triggers {
-    /// Whether joining through known nodes has failed.
-    pub(crate) bootstrap_failed: watch::Receiver<bool>,
-    pub(crate) role: watch::Receiver<Role>,
-    pub(crate) network_changes: Option<watch::Receiver<u64>>,
-}
-
 /// The state between rounds.
+#[derive(Default)]
 struct RoundState {
-    clock: Clock,
     entries: Entries,
     /// The latest lookups, until this node has announced itself with their tokens.
     unannounced: Vec<Lookup>,
@@ -135,34 +128,32 @@ impl Holder {
 }
 
 impl<A: WireAddress> Search<A> {
-    /// Runs until the node stops.
-    pub(crate) async fn run(self, triggers: Triggers) {
-        let mut table_state = self.table_state.clone();
+    /// Runs until the node stops. A change of any argument starts a round before its time.
+    pub(crate) async fn run(
+        self,
+        bootstrap_failed: watch::Receiver<bool>,
+        role: watch::Receiver<Role>,
+        network_changes: watch::Receiver<()>,
+    ) {
+        let rounds = self.run_rounds(bootstrap_failed.clone(), role, network_changes);
         tokio::select! {
-            _ = async { table_state.wait_for(|_| false).await.is_ok() } => {}
-            _ = join(self.report_failure(triggers.bootstrap_failed.clone()), self.run_rounds(triggers)) => {}
+            // The channel closes with the driver.
+            _ = wait_until(&self.table_state, |_| false) => {}
+            _ = join(self.report_timeout(&bootstrap_failed), rounds) => {}
         }
     }
 
     /// Ends the wait of the application if the first search finds no member.
-    async fn report_failure(&self, mut bootstrap_failed: watch::Receiver<bool>) {
-        if bootstrap_failed
-            .wait_for(|bootstrap_failed| *bootstrap_failed)
-            .await
-            .is_ok()
-        {
+    async fn report_timeout(&self, bootstrap_failed: &watch::Receiver<bool>) {
+        if wait_until(bootstrap_failed, |failed| *failed).await {
             sleep(SEARCH_TIMEOUT).await;
-            let mut table_state = self.table_state.clone();
-            if table_state
-                .wait_for(|state| *state == TableState::Empty)
-                .await
-                .is_ok()
-            {
+            if wait_until(&self.table_state, |state| *state == TableState::Empty).await {
                 self.fail(JoinError::NoMemberFound);
             }
         }
     }
 
+    /// Reports an error if the first attempt to join has not ended yet.
     fn fail(&self, error: JoinError) {
         self.join.send_if_modified(|state| {
             let is_first = *state == JoinState::Joining;
@@ -173,69 +164,65 @@ impl<A: WireAddress> Search<A> {
         });
     }
 
-    async fn run_rounds(&self, mut triggers: Triggers) {
-        let mut state = RoundState {
-            clock: Clock::new(),
-            entries: Entries::default(),
-            unannounced: Vec::new(),
-            holders: Vec::new(),
-            observed: Vec::new(),
-        };
-        let (mut retry, mut retry_offline) = (RETRY_DELAY, OFFLINE_RETRY_DELAY);
+    async fn run_rounds(
+        &self,
+        mut bootstrap_failed: watch::Receiver<bool>,
+        role: watch::Receiver<Role>,
+        mut network_changes: watch::Receiver<()>,
+    ) {
+        let mut state = RoundState::default();
+        let mut retry = Backoff::new(RETRY_DELAY, ROUND_INTERVAL);
+        let mut offline_retry = Backoff::new(OFFLINE_RETRY_DELAY, RETRY_DELAY);
         loop {
-            let bootstrap_failed = *triggers.bootstrap_failed.borrow_and_update();
-            let is_server = *triggers.role.borrow_and_update() == Role::Server;
+            let needs_member = *bootstrap_failed.borrow_and_update();
+            let initial_role = *role.borrow();
+            let is_server = initial_role == Role::Server;
             state.holders.clear();
-            let outcome = match bootstrap_failed || is_server && self.announces {
-                true => self.round(&mut state, bootstrap_failed).await,
+            let outcome = match needs_member || is_server && self.announces {
+                true => self.round(&mut state, needs_member).await,
                 false => Ok(()),
             };
-            let pause = match outcome {
+            let delay = match outcome {
                 Err(error) => {
-                    tracing::warn!(retry_in = ?retry_offline, "{error}");
+                    let retry_in = offline_retry.next_delay();
+                    tracing::warn!(?retry_in, "{error}");
                     self.fail(error);
-                    let next = (2 * retry_offline).min(RETRY_DELAY);
-                    std::mem::replace(&mut retry_offline, next)
+                    retry_in
                 }
-                Ok(()) if bootstrap_failed => {
-                    let next = (2 * retry).min(ROUND_INTERVAL);
-                    std::mem::replace(&mut retry, next)
-                }
+                Ok(()) if needs_member => retry.next_delay(),
                 Ok(()) => {
-                    (retry, retry_offline) = (RETRY_DELAY, OFFLINE_RETRY_DELAY);
+                    retry.reset();
+                    offline_retry.reset();
                     ROUND_INTERVAL
                 }
             };
-            let jitter = Duration::from_secs(random_below(pause.as_secs() / 4).unwrap_or_default());
+            let jitter = Duration::from_secs(random_below(delay.as_secs() / 4).unwrap_or_default());
             tokio::select! {
-                () = sleep(pause - jitter) => {}
+                () = sleep(delay - jitter) => {}
                 () = self.poll(&mut state) => {}
-                Ok(()) = triggers.bootstrap_failed.changed() => {}
-                // A lost node that becomes a server has just announced itself.
-                true = async { triggers.role.wait_for(|role| (*role == Role::Server) != is_server).await.is_ok() },
-                    if !bootstrap_failed || is_server => {}
-                () = moved(&mut triggers.network_changes) => {}
+                Ok(()) = bootstrap_failed.changed() => {}
+                // A node that has become a server for lack of a member has just announced itself.
+                true = wait_until(&role, |role| *role != initial_role), if !needs_member || is_server => {}
+                Ok(()) = network_changes.changed() => {}
             }
         }
     }
 
-    async fn round(&self, state: &mut RoundState, bootstrap_failed: bool) -> Result<(), JoinError> {
+    async fn round(&self, state: &mut RoundState, needs_member: bool) -> Result<(), JoinError> {
         let families = self.dht.connect().await?;
-        let has_met = bootstrap_failed && self.dial_operators(&families).await;
-        if self.announces && !has_met && (bootstrap_failed || self.is_announcer().await) {
+        let has_operator = needs_member && self.dial_operators(&families).await;
+        if self.announces && !has_operator && (needs_member || self.is_announcer().await) {
             self.look_up(state, &families).await?;
-            match bootstrap_failed {
-                true => self.search(state).await,
-                false => {
-                    self.announce(state).await;
-                    self.dial_entries(state).await;
-                }
+            if needs_member {
+                self.search(state).await;
+            } else {
+                self.announce(state).await;
+                self.dial_entries(state).await;
             }
         }
-        if let Some(keypair) = self
-            .keypair
-            .as_ref()
-            .filter(|_| self.announces && self.is_server())
+        if let Some(keypair) = &self.keypair
+            && self.announces
+            && self.is_server()
         {
             self.publish_record(keypair, &families).await;
         }
@@ -246,13 +233,16 @@ impl<A: WireAddress> Search<A> {
     /// Looks up the info hashes, and replaces the entries.
     async fn look_up(&self, state: &mut RoundState, families: &[Family]) -> Result<(), JoinError> {
         let hashes = self.rendezvous.info_hashes(unix_now());
-        let look_up = async |family, hash| Lookup {
-            family,
-            hash,
-            answers: self
+        let look_up = async |family, hash| {
+            let answers = self
                 .dht
-                .run(family, move |client, now| client.get_peers(now, hash))
-                .await,
+                .run(family, move |client, now| client.get_peers(now, hash));
+            let answers = answers.await;
+            Lookup {
+                family,
+                hash,
+                answers,
+            }
         };
         let mut lookups = Vec::new();
         for family in families {
@@ -261,36 +251,24 @@ impl<A: WireAddress> Search<A> {
         let lookups = join_all(lookups).await;
         // The nearest holders of each lookup come first.
         let mut ranked = Vec::new();
-        for lookup in &lookups {
-            ranked.extend(
-                lookup
-                    .answers
-                    .iter()
-                    .enumerate()
-                    .map(|(rank, answer)| (rank, lookup.hash, answer)),
-            );
+        for Lookup { hash, answers, .. } in &lookups {
+            let answers = answers.iter().enumerate();
+            ranked.extend(answers.map(|(rank, answer)| (rank, Holder::of(answer, *hash), &answer.peers)));
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
         if ranked.is_empty() {
             return Err(self.dht.unreachable(&[]));
         }
-        tracing::debug!(
-            ?hashes,
-            answers = ranked.len(),
-            "looked for members in the Mainline DHT"
-        );
+        let answers = ranked.len();
+        tracing::debug!(?hashes, answers, "looked for members in the Mainline DHT");
         let entries = ranked
             .iter()
-            .map(|(.., answer)| (answer.address, answer.peers.clone()));
+            .map(|(_, holder, peers)| (holder.address, peers.to_vec()));
         state.entries.replace(entries.collect());
         let nearest = ranked.iter().filter(|(rank, ..)| *rank < POLLED_HOLDERS);
-        state.holders = nearest
-            .map(|(_, hash, answer)| Holder::of(answer, *hash))
-            .collect();
-        let observed = lookups
-            .iter()
-            .filter_map(|lookup| Answer::observed_by_most(&lookup.answers));
-        state.observed = observed.collect();
+        state.holders = nearest.map(|(_, holder, _)| *holder).collect();
+        let observed = |lookup: &Lookup| Answer::observed_by_most(&lookup.answers);
+        state.observed = lookups.iter().filter_map(observed).collect();
         state.unannounced = lookups;
         Ok(())
     }
@@ -302,8 +280,12 @@ impl<A: WireAddress> Search<A> {
                 break;
             }
         }
-        if self.is_isolated() {
-            self.become_first().await;
+        if self.is_isolated() && self.role_choice == RoleChoice::Auto && !self.is_server() {
+            tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
+            // This makes the node a server, unless it is known to be unreachable.
+            self.transport.reach().presume_reachable();
+            let is_server = |report: &NetworkReport| report.role == Role::Server;
+            let _ = timeout(ROLE_SWITCH_TIMEOUT, wait_until(&self.report(), is_server)).await;
         }
         // The entry of a client would soon be one more address to dial in vain.
         if self.is_server() {
@@ -311,49 +293,22 @@ impl<A: WireAddress> Search<A> {
         }
     }
 
-    /// Makes this node a server, unless its role is fixed or it is known to be unreachable.
-    async fn become_first(&self) {
-        if self.role_choice != RoleChoice::Auto || self.is_server() {
-            return;
-        }
-        tracing::info!("no other member was found in the Mainline DHT; this node waits for them");
-        let mut report = self.transport.reach().network_report();
-        self.transport.reach().presume_reachable();
-        let _ = timeout(
-            ROLE_SWITCH_TIMEOUT,
-            report.wait_for(|report| report.role == Role::Server),
-        )
-        .await;
-    }
-
-    /// Announces this node, once after each lookup. The nodes that take the announcement are polled from now on.
+    /// Announces this node, once after each lookup. The nodes that store the announcement are polled from now on.
     async fn announce(&self, state: &mut RoundState) {
-        let report = self.transport.reach().network_report().borrow().clone();
-        let announce = async |Lookup {
-                                  family,
-                                  hash,
-                                  answers,
-                              }| {
+        let report = self.report().borrow().clone();
+        let announce = async |lookup: Lookup| {
+            let (family, hash) = (lookup.family, lookup.hash);
             // A router may map another port than the one that its NAT uses for outgoing packets.
             let mut addresses = report.reachable.iter().chain(&report.mapped);
-            let port = addresses
-                .find(|address| Family::of(address.ip()) == family)
-                .map(SocketAddr::port);
-            let taken = self
-                .dht
-                .run(family, move |client, now| {
-                    client.announce(now, hash, port, &answers)
-                })
-                .await;
-            tracing::debug!(%hash, holders = taken.len(), "announced this node in the Mainline DHT");
-            taken
-                .iter()
-                .take(POLLED_HOLDERS)
-                .map(|answer| Holder::of(answer, hash))
-                .collect::<Vec<_>>()
+            let address = addresses.find(|address| Family::of(address.ip()) == family);
+            let port = address.map(SocketAddr::port);
+            let start = move |client: &mut Client, now| client.announce(now, hash, port, &lookup.answers);
+            let stored = self.dht.run(family, start).await;
+            tracing::debug!(%hash, holders = stored.len(), "announced this node in the Mainline DHT");
+            let nearest = stored.iter().take(POLLED_HOLDERS);
+            nearest.map(|answer| Holder::of(answer, hash)).collect::<Vec<_>>()
         };
-        let announcements: Vec<_> = state.unannounced.drain(..).map(announce).collect();
-        let holders = join_all(announcements).await.concat();
+        let holders = join_all(state.unannounced.drain(..).map(announce)).await.concat();
         if !holders.is_empty() {
             state.holders = holders;
         }
@@ -361,31 +316,28 @@ impl<A: WireAddress> Search<A> {
 
     /// Asks the holders for new entries, and dials them. Returns when the address of this node has changed.
     async fn poll(&self, state: &mut RoundState) {
-        let began = Instant::now();
-        let (mut pause, mut due) = (FIRST_POLL_DELAY, began + FIRST_POLL_DELAY);
+        let started = Instant::now();
+        let mut interval = Backoff::new(FIRST_POLL_DELAY, POLL_INTERVAL);
+        let mut due = started + interval.next_delay();
         while !state.holders.is_empty() {
             sleep_until(due).await;
-            pause = (2 * pause).min(POLL_INTERVAL);
-            due = Instant::now() + pause;
+            due = Instant::now() + interval.next_delay();
             if !self.is_isolated() && !self.may_be_behind_nat() {
                 continue;
             }
             let ask = async |holder: Holder| {
-                let family = Family::of(holder.address.ip());
-                let asked = self.dht.run(family, move |client, now| {
-                    client.get_peers_from(now, holder.address, holder.hash)
-                });
-                Some((holder, asked.await.pop()?))
+                let start =
+                    move |client: &mut Client, now| client.get_peers_from(now, holder.address, holder.hash);
+                let mut answers = self.dht.run(Family::of(holder.address.ip()), start).await;
+                Some((holder, answers.pop()?))
             };
-            let asked: Vec<_> = state.holders.iter().copied().map(ask).collect();
-            let (answers, ()) = join(join_all(asked), self.refresh_nat_mappings()).await;
+            let polls = join_all(state.holders.iter().copied().map(ask));
+            let (answers, ()) = join(polls, self.refresh_nat_mappings()).await;
             for (holder, answer) in answers.into_iter().flatten() {
-                let has_moved = holder
-                    .observed
-                    .zip(answer.observed)
-                    .is_some_and(|(then, now)| then != now);
+                let has_new_address =
+                    matches!((holder.observed, answer.observed), (Some(old), Some(new)) if old != new);
                 // A holder that lies about the address causes one round a minute.
-                if has_moved && began.elapsed() >= RETRY_DELAY {
+                if has_new_address && started.elapsed() >= RETRY_DELAY {
                     return;
                 }
                 state.entries.update(holder.address, answer.peers);
@@ -399,14 +351,7 @@ impl<A: WireAddress> Search<A> {
     async fn refresh_nat_mappings(&self) {
         let contacts = self.engine.contacts().await.unwrap_or_default();
         let ping = |contact| self.engine.ping(contact);
-        join_all(
-            contacts
-                .into_iter()
-                .take(MAX_PINGED)
-                .map(ping)
-                .collect::<Vec<_>>(),
-        )
-        .await;
+        join_all(contacts.into_iter().take(MAX_PINGED).map(ping)).await;
     }
 
     /// Dials the next entries; false if there are none.
@@ -415,9 +360,9 @@ impl<A: WireAddress> Search<A> {
         for contact in self.engine.contacts().await.unwrap_or_default() {
             known.extend(contact.address.sockets());
         }
-        let batch = state.entries.next_batch(state.clock.now().monotonic, &known);
-        let dials: Vec<_> = batch.iter().map(|address| self.dial(*address, None)).collect();
-        for (address, is_member) in batch.iter().zip(join_all(dials).await) {
+        let batch = state.entries.next_batch(self.dht.clock.now().monotonic, &known);
+        let dials = join_all(batch.iter().map(|address| self.dial(*address, None)));
+        for (address, is_member) in batch.iter().zip(dials.await) {
             if is_member {
                 state.entries.confirm(*address);
             }
@@ -429,8 +374,8 @@ impl<A: WireAddress> Search<A> {
         !batch.is_empty()
     }
 
-    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node that
-    /// is alone joins.
+    /// Dials an address, and returns whether a member is there. A server becomes a contact, through which a node without
+    /// contacts joins.
     async fn dial(&self, address: SocketAddr, expected: Option<NodeId>) -> bool {
         let id = match identify_at(&*self.transport, &address.into()).await {
             Ok(contact) if expected.is_none_or(|expected| expected == contact.id) => contact.id,
@@ -440,7 +385,7 @@ impl<A: WireAddress> Search<A> {
                 return false;
             }
         };
-        tracing::debug!(%address, %id, "met a member through the Mainline DHT");
+        tracing::debug!(%address, %id, "reached a member through the Mainline DHT");
         if let Some(contact) = A::from_sockets(&[address]).map(|address| Contact::new(id, address)) {
             match self.is_isolated() {
                 true => drop(self.engine.ping(contact).await),
@@ -452,59 +397,62 @@ impl<A: WireAddress> Search<A> {
 
     /// Dials the addresses in the newest peer record of each operator; returns whether this node has a contact then.
     async fn dial_operators(&self, families: &[Family]) -> bool {
-        let dial = async |key: &PublicKey| {
-            let answers = self.get_record(key, families).await;
-            let newest = answers
-                .into_iter()
-                .flatten()
-                .filter_map(|answer| answer.item)
-                .max_by_key(Item::seq);
-            let record =
-                newest.and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
-            let addresses = record
-                .unwrap_or_default()
-                .candidates
-                .into_iter()
-                .map(|candidate| candidate.address);
-            let addresses = addresses.filter(|address| self.scope.admits(*address));
-            let id = NodeId::from_public_key(key);
-            join_all(
-                addresses
-                    .map(|address| self.dial(address, Some(id)))
-                    .collect::<Vec<_>>(),
-            )
-            .await;
-        };
-        join_all(self.operators.iter().map(dial).collect::<Vec<_>>()).await;
+        join_all(self.operators.iter().map(|key| self.dial_operator(key, families))).await;
         !self.is_isolated()
+    }
+
+    async fn dial_operator(&self, key: &PublicKey, families: &[Family]) {
+        let answers = self.get_record(key, families).await.into_iter().flatten();
+        let newest = answers.filter_map(|answer| answer.item).max_by_key(Item::seq);
+        let record =
+            newest.and_then(|item| PeerRecord::<QuicAddress>::decode(item.value()?, self.scope).ok());
+        let mut candidates = record.unwrap_or_default().candidates;
+        candidates.retain(|candidate| self.scope.admits(candidate.address));
+        let id = Some(NodeId::from_public_key(key));
+        join_all(
+            candidates
+                .iter()
+                .map(|candidate| self.dial(candidate.address, id)),
+        )
+        .await;
     }
 
     /// Looks up the peer record of a key in each family.
     async fn get_record(&self, key: &PublicKey, families: &[Family]) -> Vec<Vec<Answer>> {
-        let salt = self.rendezvous.salt();
-        let target = Item::target_of(key, &salt);
-        let asked: Vec<_> = families
-            .iter()
-            .map(|family| (*family, (target, salt.clone())))
-            .collect();
-        self.dht
-            .run_each(asked, |client, now, (target, salt)| {
-                client.get(now, target, &salt)
-            })
-            .await
+        let get = |family| {
+            let salt = self.rendezvous.salt();
+            let target = Item::target_of(key, &salt);
+            self.dht
+                .run(family, move |client, now| client.get(now, target, &salt))
+        };
+        join_all(families.iter().copied().map(get)).await
     }
 
     /// Stores the public addresses of this server under its key.
     async fn publish_record(&self, keypair: &Keypair, families: &[Family]) {
         let lookups = self.get_record(&keypair.public(), families).await;
-        let mut candidates = self.transport.reach().network_report().borrow().candidates();
+        let Some(item) = self.sign_record(keypair, &lookups) else {
+            return;
+        };
+        let put = |(family, answers): (Family, Vec<Answer>)| {
+            let item = item.clone();
+            self.dht
+                .run(family, move |client, now| client.put(now, &item, &answers))
+        };
+        let stored = join_all(families.iter().copied().zip(lookups).map(put)).await;
+        let holders = stored.concat().len();
+        tracing::debug!(holders, "stored the peer record of this node in the Mainline DHT");
+    }
+
+    /// Signs a peer record that is newer than those which the lookups have found.
+    fn sign_record(&self, keypair: &Keypair, lookups: &[Vec<Answer>]) -> Option<Item> {
+        let mut candidates = self.report().borrow().candidates();
         candidates.retain(|candidate| candidate.kind != CandidateKind::Lan);
         // The first node of a network has no peers that observe its address.
-        for address in lookups
-            .iter()
-            .filter_map(|answers| Answer::observed_by_most(answers))
-        {
-            if candidates.iter().all(|candidate| candidate.address != address) {
+        for answers in lookups {
+            if let Some(address) = Answer::observed_by_most(answers)
+                && candidates.iter().all(|candidate| candidate.address != address)
+            {
                 let kind = CandidateKind::Observed;
                 candidates.push(Candidate { address, kind });
             }
@@ -515,29 +463,11 @@ impl<A: WireAddress> Search<A> {
             ..PeerRecord::default()
         };
         // The clock may have been set back.
-        let newest = lookups
-            .iter()
-            .flatten()
-            .filter_map(|answer| answer.item.as_ref()?.seq())
-            .max();
-        let seq = newest
-            .map_or(0, |seq| seq.saturating_add(1))
-            .max(unix_now().as_secs().cast_signed());
-        let sign = |value: Vec<u8>| Item::signed(keypair, &self.rendezvous.salt(), seq, &value).ok();
-        let Some(item) = record.encode().ok().and_then(sign) else {
-            return;
-        };
-        let puts = families
-            .iter()
-            .copied()
-            .zip(lookups.into_iter().map(|answers| (item.clone(), answers)));
-        let stored = self
-            .dht
-            .run_each(puts.collect::<Vec<_>>(), |client, now, (item, answers)| {
-                client.put(now, &item, &answers)
-            });
-        let holders = stored.await.concat().len();
-        tracing::debug!(holders, "stored the peer record of this node in the Mainline DHT");
+        let answers = lookups.iter().flatten();
+        let newest = answers.filter_map(|answer| answer.item.as_ref()?.seq()).max();
+        let seq = newest.map_or(0, |seq| seq.saturating_add(1));
+        let seq = seq.max(unix_now().as_secs().cast_signed());
+        Item::signed(keypair, &self.rendezvous.salt(), seq, &record.encode().ok()?).ok()
     }
 
     /// Whether this server announces itself in this round.
@@ -546,23 +476,22 @@ impl<A: WireAddress> Search<A> {
         random_below(size).is_some_and(|number| number < ANNOUNCERS)
     }
 
+    fn report(&self) -> watch::Receiver<NetworkReport> {
+        self.transport.reach().network_report()
+    }
+
     fn is_isolated(&self) -> bool {
         *self.table_state.borrow() == TableState::Empty
     }
 
     fn is_server(&self) -> bool {
-        self.transport.reach().network_report().borrow().role == Role::Server
+        self.report().borrow().role == Role::Server
     }
 
     /// Whether this node is a server only because it was the first.
     fn may_be_behind_nat(&self) -> bool {
-        let is_proven = !self
-            .transport
-            .reach()
-            .network_report()
-            .borrow()
-            .reachable
-            .is_empty();
-        self.role_choice == RoleChoice::Auto && self.is_server() && !is_proven
+        self.role_choice == RoleChoice::Auto
+            && self.is_server()
+            && self.report().borrow().reachable.is_empty()
     }
 }

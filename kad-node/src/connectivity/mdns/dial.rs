@@ -5,19 +5,24 @@ use std::sync::Arc;
 use kad_net::{Transport, WireAddress as _};
 use tokio::sync::watch;
 
-use super::{Dial, LocalPeer};
+use super::local_peers::LocalPeer;
 use crate::engine::handle::WeakDriverHandle;
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
 
-/// Makes contacts of nodes found by mDNS.
-pub(crate) struct Host<T: Transport> {
+/// Makes contacts of local peers; tests replace it.
+pub(crate) trait Dial: Send + Sync + 'static {
+    /// Returns whether the peer answered with the announced id.
+    fn dial(&self, peer: LocalPeer) -> impl Future<Output = bool> + Send;
+}
+
+pub(crate) struct Dialer<T: Transport> {
     pub(crate) transport: Arc<T>,
     pub(crate) engine: WeakDriverHandle<T::Address>,
     pub(crate) table_state: watch::Receiver<TableState>,
 }
 
-impl<T: Transport> Dial for Arc<Host<T>> {
+impl<T: Transport> Dial for Dialer<T> {
     async fn dial(&self, peer: LocalPeer) -> bool {
         let Some(address) = T::Address::from_sockets(&peer.addresses) else {
             return false;
@@ -26,8 +31,8 @@ impl<T: Transport> Dial for Arc<Host<T>> {
             Ok(contact) if contact.id == peer.id => contact,
             _ => return false,
         };
-        let is_alone = *self.table_state.borrow() == TableState::Empty;
-        match is_alone {
+        let is_isolated = *self.table_state.borrow() == TableState::Empty;
+        match is_isolated {
             true => self.engine.bootstrap(vec![contact]).await.is_ok(),
             false => self.engine.ping(contact).await,
         }
@@ -43,7 +48,7 @@ mod tests {
     use crate::Node;
 
     #[tokio::test]
-    async fn only_a_neighbour_with_the_announced_id_that_answers_is_accepted() {
+    async fn only_a_peer_with_the_announced_id_that_answers_is_accepted() {
         let network = Network::new(1, Conditions::default());
         let address = |n: u8| std::net::SocketAddr::from(([10, 0, 0, n], 4000));
         let keypair = |n: u8| Keypair::from_secret(&[n; 32]);
@@ -53,18 +58,19 @@ mod tests {
         // The transport answers the handshake, but no node takes requests.
         let unresponsive = join(3);
         let (_sender, table_state) = watch::channel(TableState::HasContacts);
-        let host = Arc::new(Host {
+        let dialer = Dialer {
             transport: Arc::new(join(4)),
             engine: own.for_tasks().0,
             table_state,
-        });
+        };
         let dial = async |n, id| {
-            host.dial(LocalPeer {
-                id,
-                addresses: vec![address(n)],
-                is_server: true,
-            })
-            .await
+            dialer
+                .dial(LocalPeer {
+                    id,
+                    addresses: vec![address(n)],
+                    is_server: true,
+                })
+                .await
         };
         assert!(dial(2, peer.id()).await);
         assert!(!dial(2, keypair(5).node_id()).await, "another id");

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use kad_core::{Instant, NodeId};
 
-/// The number of remembered neighbours; more are not needed to join the network.
+/// The number of remembered peers; more are not needed to join the network.
 const MAX_PEERS: usize = 64;
 
-/// Addresses of one neighbour: IPv4 and IPv6, wired and wireless.
+/// Addresses of one peer: IPv4 and IPv6, wired and wireless.
 const MAX_ADDRESSES: usize = 4;
 
 /// Parallel dials, whatever an attacker announces.
@@ -18,7 +18,7 @@ const MAX_DIALS: usize = 4;
 /// The interval between two dials.
 const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The pause before a neighbour that did not answer is dialled again.
+/// The delay before a peer that did not answer is dialled again.
 const REDIAL_DELAY: Duration = Duration::from_secs(60);
 
 /// An announced node of the local network. Nothing of it is verified, not even the id.
@@ -38,7 +38,7 @@ enum DialState {
     Answered,
 }
 
-/// The known neighbours with the state of their dials.
+/// The known peers with the state of their dials.
 #[derive(Debug)]
 pub(crate) struct LocalPeers {
     own: NodeId,
@@ -61,9 +61,9 @@ impl LocalPeers {
     /// Handles an announcement. Only local addresses are accepted, as a forged announcement could otherwise direct
     /// dials to hosts in the internet.
     pub(super) fn discovered(&mut self, now: Instant, mut peer: LocalPeer) {
-        let loopback = self.loopback;
-        peer.addresses
-            .retain(|address| is_local(address.ip(), loopback) && address.port() >= 1024);
+        let is_usable =
+            |address: &SocketAddr| is_local(address.ip(), self.loopback) && address.port() >= 1024;
+        peer.addresses.retain(is_usable);
         peer.addresses.sort_unstable();
         peer.addresses.dedup();
         peer.addresses.truncate(MAX_ADDRESSES);
@@ -71,7 +71,7 @@ impl LocalPeers {
             return;
         }
         if let Some((known, state)) = self.known.get_mut(&peer.id) {
-            // A neighbour with new addresses is dialled again, after the usual pause.
+            // A peer with new addresses is dialled again, after the usual delay.
             if known.addresses != peer.addresses && *state == DialState::Answered {
                 *state = DialState::Due(now + REDIAL_DELAY);
             }
@@ -79,10 +79,10 @@ impl LocalPeers {
             return;
         }
         if self.known.len() >= MAX_PEERS {
-            let Some(expired) = self.replaceable(now, peer.is_server) else {
+            let Some(replaced) = self.replaceable(now, peer.is_server) else {
                 return;
             };
-            self.known.remove(&expired);
+            self.known.remove(&replaced);
         }
         self.known.insert(peer.id, (peer, DialState::Due(now)));
     }
@@ -94,7 +94,11 @@ impl LocalPeers {
 
     /// When the next dial is due.
     pub(super) fn due(&self) -> Option<Instant> {
-        if self.dialled() >= MAX_DIALS {
+        let dials = self
+            .known
+            .values()
+            .filter(|(_, state)| *state == DialState::Dialled);
+        if dials.count() >= MAX_DIALS {
             return None;
         }
         let due = self.known.values().filter_map(|(peer, state)| match state {
@@ -104,15 +108,14 @@ impl LocalPeers {
         Some(due.min()?.max(self.next_dial))
     }
 
-    /// The neighbour to dial now.
+    /// The peer to dial now.
     pub(super) fn dial(&mut self, now: Instant) -> Option<LocalPeer> {
         if self.due()? > now {
             return None;
         }
-        let due = |(peer, state): &(LocalPeer, DialState)| {
-            peer.is_server && matches!(state, DialState::Due(at) if *at <= now)
-        };
-        let (peer, state) = self.known.values_mut().find(|known| due(known))?;
+        let is_due = |state: &DialState| matches!(state, DialState::Due(at) if *at <= now);
+        let mut known = self.known.values_mut();
+        let (peer, state) = known.find(|(peer, state)| peer.is_server && is_due(state))?;
         *state = DialState::Dialled;
         self.next_dial = now + DIAL_INTERVAL;
         Some(peer.clone())
@@ -128,7 +131,7 @@ impl LocalPeers {
         }
     }
 
-    /// All contacts were lost: dials the neighbours that answered before again.
+    /// All contacts were lost: dials the peers that answered before again.
     pub(super) fn redial_answered(&mut self, now: Instant) {
         for (_, state) in self.known.values_mut() {
             if *state == DialState::Answered {
@@ -137,30 +140,20 @@ impl LocalPeers {
         }
     }
 
-    /// The addresses of a neighbour; none if it is unknown.
+    /// The addresses of a peer; none if it is unknown.
     pub(crate) fn addresses(&self, id: &NodeId) -> Vec<SocketAddr> {
         let known = self.known.get(id);
         known.map_or_else(Vec::new, |(peer, _)| peer.addresses.clone())
     }
 
-    /// Selects the neighbour to replace when the list is full: for a server, one in client mode; otherwise one that did
-    /// not answer. Neighbours that answered stay.
+    /// Selects the peer to replace when the list is full: for a server, one in client mode; otherwise one that did
+    /// not answer. Peers that answered stay.
     fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
-        let find = |is_it: &dyn Fn(&(LocalPeer, DialState)) -> bool| {
-            let discovered = self.known.iter().find(|(_, known)| is_it(known));
-            discovered.map(|(id, _)| *id)
-        };
-        let is_client =
-            |(known, state): &(LocalPeer, DialState)| !known.is_server && *state != DialState::Dialled;
-        let did_not_answer =
-            |(_, state): &(LocalPeer, DialState)| matches!(state, DialState::Due(at) if *at > now);
-        let client = is_server.then(|| find(&is_client)).flatten();
-        client.or_else(|| find(&did_not_answer))
-    }
-
-    fn dialled(&self) -> usize {
-        let dialled = |(_, state): &&(LocalPeer, DialState)| *state == DialState::Dialled;
-        self.known.values().filter(dialled).count()
+        let mut known = self.known.values();
+        let client = known.find(|(peer, state)| is_server && !peer.is_server && *state != DialState::Dialled);
+        let mut known = self.known.values();
+        let unresponsive = known.find(|(_, state)| matches!(state, DialState::Due(at) if *at > now));
+        client.or(unresponsive).map(|(peer, _)| peer.id)
     }
 }
 
@@ -226,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_neighbour_is_dialled_once_a_minute_until_it_answers() {
+    fn a_peer_is_dialled_once_a_minute_until_it_answers() {
         let mut peers = none();
         peers.discovered(at(0), peer(1, &["192.168.1.7:4001"]));
         assert_eq!(peers.dial(at(0)).unwrap().id, id(1));
@@ -283,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_neighbours_stays_within_the_limits() {
+    fn a_flood_of_peers_stays_within_the_limits() {
         let mut peers = none();
         for n in 1..=255 {
             peers.discovered(at(0), peer(n, &["192.168.1.7:4001"]));
@@ -302,7 +295,7 @@ mod tests {
         for id in &answered[1..] {
             peers.dial_finished(at(10_000), *id, false);
         }
-        // A new neighbour replaces one that did not answer, and not the one that did.
+        // A new peer replaces one that did not answer, and not the one that did.
         peers.discovered(
             at(10_000),
             LocalPeer {

@@ -8,11 +8,12 @@ use kad_core::{NetworkId, NodeId};
 use mdns_sd::{IfKind, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 
 use super::local_peers::LocalPeer;
+use crate::connectivity::role::Role;
 
 /// The name of the service.
 const SERVICE: &str = "_nkad._udp.local.";
 
-/// Timeout for withdrawing the announcement.
+/// Timeout for withdrawing the announcement (RFC 6762, section 10.1).
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Keys of the TXT record: node id, network, server mode (`1`), and IPv6 port.
@@ -21,7 +22,7 @@ const NETWORK: &str = "net";
 const SERVER_MODE: &str = "serves";
 const PORT_V6: &str = "port6";
 
-/// Service names of neighbours whose withdrawal is recognised. Others are dropped only if they do not answer.
+/// Service names of peers whose withdrawal is recognised. Others are dropped only if they do not answer.
 const MAX_NAMES: usize = 256;
 
 /// The announcement of this node.
@@ -33,7 +34,6 @@ pub(crate) struct Announcement {
     pub(crate) listen: Vec<SocketAddr>,
     /// The actual listening addresses.
     pub(crate) bound: Vec<SocketAddr>,
-    pub(crate) is_server: bool,
     /// False for a short-lived node, which only listens for others.
     pub(crate) announces: bool,
 }
@@ -49,7 +49,7 @@ impl Announcement {
         same.map(SocketAddr::port)
     }
 
-    fn service(&self) -> Result<ServiceInfo, mdns_sd::Error> {
+    fn service(&self, role: Role) -> Result<ServiceInfo, mdns_sd::Error> {
         let id = self.id.to_string();
         // The id has 64 digits, and a DNS label at most 63 octets. The TXT record has the whole id.
         let name = &id[..32];
@@ -58,7 +58,7 @@ impl Announcement {
         let mut properties = vec![
             (ID, id.clone()),
             (NETWORK, self.network.to_string()),
-            (SERVER_MODE, u8::from(self.is_server).to_string()),
+            (SERVER_MODE, u8::from(role == Role::Server).to_string()),
         ];
         if let Some(port) = port_v6 {
             properties.push((PORT_V6, port.to_string()));
@@ -73,10 +73,8 @@ impl Announcement {
     /// The interfaces on which the node listens.
     fn interfaces(&self) -> Vec<IfKind> {
         let kind = |address: &SocketAddr| match address.ip() {
-            ip if ip.is_loopback() => match ip {
-                IpAddr::V4(_) => IfKind::LoopbackV4,
-                IpAddr::V6(_) => IfKind::LoopbackV6,
-            },
+            IpAddr::V4(ip) if ip.is_loopback() => IfKind::LoopbackV4,
+            IpAddr::V6(ip) if ip.is_loopback() => IfKind::LoopbackV6,
             ip if !ip.is_unspecified() => IfKind::Addr(ip),
             IpAddr::V4(_) => IfKind::IPv4,
             IpAddr::V6(_) => IfKind::IPv6,
@@ -85,7 +83,7 @@ impl Announcement {
     }
 }
 
-/// A change in the local network.
+/// A peer has announced itself, or its announcement has ended.
 #[derive(Debug)]
 pub(super) enum MdnsEvent {
     Discovered(LocalPeer),
@@ -102,8 +100,8 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// Listens for announcements, and announces this node if configured. `port` is 5353 except in tests.
-    pub(super) fn start(announcement: &Announcement, port: u16) -> Result<Self, mdns_sd::Error> {
+    /// Listens for announcements, and announces this node if configured.
+    pub(super) fn start(announcement: &Announcement, role: Role, port: u16) -> Result<Self, mdns_sd::Error> {
         let daemon = ServiceDaemon::new_with_port(port)?;
         // The default is all interfaces, loopback included.
         daemon.disable_interface(IfKind::All)?;
@@ -115,14 +113,14 @@ impl Daemon {
             network: announcement.network.to_string(),
             names: BTreeMap::new(),
         };
-        mdns.announce(announcement)?;
+        mdns.announce(announcement, role)?;
         Ok(mdns)
     }
 
     /// Announces the node; replaces an earlier announcement.
-    pub(super) fn announce(&mut self, announcement: &Announcement) -> Result<(), mdns_sd::Error> {
+    pub(super) fn announce(&mut self, announcement: &Announcement, role: Role) -> Result<(), mdns_sd::Error> {
         if announcement.announces {
-            let service = announcement.service()?;
+            let service = announcement.service(role)?;
             self.announced = Some(service.get_fullname().to_owned());
             self.daemon.register(service)?;
         }
@@ -153,7 +151,7 @@ impl Daemon {
 
     /// Withdraws the announcement, unless that takes too long.
     pub(super) async fn close(self) {
-        let farewell = async {
+        let goodbye = async {
             if let Some(Ok(done)) = self.announced.map(|name| self.daemon.unregister(&name)) {
                 // The result does not matter.
                 let _ = done.recv_async().await;
@@ -162,7 +160,7 @@ impl Daemon {
                 let _ = done.recv_async().await;
             }
         };
-        let _ = tokio::time::timeout(GOODBYE_TIMEOUT, farewell).await;
+        let _ = tokio::time::timeout(GOODBYE_TIMEOUT, goodbye).await;
     }
 }
 

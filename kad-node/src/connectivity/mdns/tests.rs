@@ -6,14 +6,14 @@ use std::time::Duration;
 use kad_core::{Keypair, NetworkId, NodeId, Parameters};
 use tokio::sync::{mpsc, watch};
 
-use super::{Announcement, Dial, Discovery, LocalPeer};
+use super::local_peers::LocalPeer;
+use super::{Announcement, Dial, Discovery};
 use crate::connectivity::role::Role;
 use crate::engine::membership::TableState;
 
 /// Timeout, long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Clone)]
 struct Recorder(mpsc::Sender<LocalPeer>);
 
 impl Dial for Recorder {
@@ -38,7 +38,6 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
         network: NetworkId::new(network, &Parameters::default()),
         listen: listens.clone(),
         bound: listens,
-        is_server: true,
         announces: true,
     };
     let (dialled, dials) = mpsc::channel(64);
@@ -46,7 +45,7 @@ fn node(n: u8, network: &str, port: u16, listens: u16) -> TestNode {
     let (table_state, table_states) = watch::channel(TableState::Empty);
     TestNode {
         id,
-        discovery: Discovery::with(port, announcement, role_receiver, table_states, Recorder(dialled)),
+        discovery: Discovery::start(port, announcement, role_receiver, table_states, Recorder(dialled)),
         dialled: dials,
         role,
         _table_state: table_state,
@@ -61,7 +60,7 @@ fn free_port() -> u16 {
 
 async fn dialled(node: &mut TestNode) -> LocalPeer {
     let dialled = tokio::time::timeout(TIMEOUT, node.dialled.recv()).await;
-    dialled.expect("a neighbour should have been found").unwrap()
+    dialled.expect("a peer should have been found").unwrap()
 }
 
 #[tokio::test]
@@ -74,15 +73,15 @@ async fn nodes_find_each_other_only_within_their_network() {
     assert_eq!(discovered.id, two.id);
     assert_eq!(discovered.addresses, [SocketAddr::from(([127, 0, 0, 1], 5003))]);
     assert_eq!(dialled(&mut two).await.id, one.id);
-    let shared_peers = one.discovery.shared_peers.clone();
-    assert_eq!(shared_peers.lock().unwrap().addresses(&two.id).len(), 1);
-    assert!(shared_peers.lock().unwrap().addresses(&outsider.id).is_empty());
+    let peers = one.discovery.peers.clone();
+    assert_eq!(peers.lock().unwrap().addresses(&two.id).len(), 1);
+    assert!(peers.lock().unwrap().addresses(&outsider.id).is_empty());
     // The third node belongs to another network.
     assert!(outsider.dialled.try_recv().is_err());
     // A withdrawn announcement is removed.
     two.discovery.close().await;
     let expired = async {
-        while !(shared_peers.lock().unwrap().addresses(&two.id)).is_empty() {
+        while !(peers.lock().unwrap().addresses(&two.id)).is_empty() {
             tokio::task::yield_now().await;
         }
     };

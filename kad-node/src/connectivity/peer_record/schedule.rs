@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::LIFETIME;
 
-/// The longest pause after failures; it doubles from the usual one.
+/// The longest delay after failures; it doubles from the minimum interval.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The schedule of the next write.
@@ -37,26 +37,17 @@ impl Schedule {
 
     /// Sets whether the record differs from the published one.
     pub(super) fn set_changed(&mut self, differs: bool, now: Instant) {
-        self.changed_since = match (differs, self.changed_since) {
-            (false, _) => None,
-            (true, Some(since)) => Some(since),
-            (true, None) => Some(now),
-        };
+        self.changed_since = differs.then(|| self.changed_since.unwrap_or(now));
     }
 
     /// When to write; `None` if there is nothing to write.
     pub(super) fn due(&self) -> Option<Instant> {
         // At the start and after a move, several addresses are detected within a moment.
         let settled = self.changed_since.map(|since| since + self.min_interval / 5);
-        let due = match (settled, self.renewal) {
-            (Some(due), Some(renewal)) => due.min(renewal),
-            (due, renewal) => due.or(renewal)?,
-        };
-        let min_interval = self
-            .min_interval
-            .saturating_mul(1 << self.failures.min(10))
-            .min(MAX_RETRY_DELAY);
-        Some(self.tried.map_or(due, |tried| due.max(tried + min_interval)))
+        let due = settled.into_iter().chain(self.renewal).min()?;
+        let delay = self.min_interval.saturating_mul(1 << self.failures.min(10));
+        let earliest = self.tried.map_or(due, |tried| tried + delay.min(MAX_RETRY_DELAY));
+        Some(due.max(earliest))
     }
 
     pub(super) fn written(&mut self, now: Instant) {

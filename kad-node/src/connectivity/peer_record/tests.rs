@@ -7,7 +7,6 @@ use kad_net::nat::observation::NatClass;
 use kad_net::nat::reachability::ProbeProgress;
 
 use super::*;
-use crate::builder::Assembly;
 use crate::connectivity::role::{Role, RoleChoice};
 use crate::{Builder, DenyList, MutableOptions, Node, NodeAddresses};
 
@@ -39,13 +38,7 @@ async fn started(
         1 => builder,
         _ => builder.bootstrap(address(1)),
     };
-    let node = builder.assemble(Assembly {
-        keypair: keypair(n),
-        transport: Arc::new(transport),
-        files: None,
-        reachability,
-        sockets: None,
-    });
+    let node = builder.assemble(keypair(n), Arc::new(transport), None, reachability, None);
     let node = node.await.unwrap();
     if n > 1 {
         node.joined().await.unwrap();
@@ -91,7 +84,7 @@ fn publisher(
         reachability,
         join,
         engine,
-        enough: 1,
+        quorum: 1,
         min_interval: Duration::from_millis(20),
     }
 }
@@ -125,7 +118,7 @@ async fn a_client_is_found_by_its_peer_record_until_it_shuts_down() {
     let client = started(
         &network,
         9,
-        Node::builder().role(crate::RoleChoice::Client),
+        Node::builder().role(RoleChoice::Client),
         Some(reachability),
     )
     .await;
@@ -158,7 +151,7 @@ async fn a_node_without_a_peer_record_is_not_found() {
     let other = started(
         &network,
         10,
-        Node::builder().role(crate::RoleChoice::Client),
+        Node::builder().role(RoleChoice::Client),
         Some(reachability),
     )
     .await;
@@ -169,7 +162,7 @@ async fn a_node_without_a_peer_record_is_not_found() {
 #[tokio::test]
 async fn changed_addresses_are_published() {
     let (network, nodes) = network(3).await;
-    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let handle = publisher(&client, reachability).start();
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -207,8 +200,8 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         peer_record: PeerRecord::default(),
     };
     let (network, nodes) = network(8).await;
-    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
-    let other = node(&network, 10, Node::builder().role(crate::RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
+    let other = node(&network, 10, Node::builder().role(RoleChoice::Client)).await;
     let (sender, reachability) = watch::channel(relayed(2));
     let handle = publisher(&client, reachability).start();
     let (other_sender, reachability) = watch::channel(relayed(2));
@@ -222,7 +215,7 @@ async fn a_node_that_loses_its_addresses_does_not_withdraw_its_record() {
         )
         .await;
         sender.send_replace(silent);
-        // When another keeper with the same pause has published twice, this one has had enough time.
+        // When another publisher with the same interval has published twice, this one has had enough time.
         for relay in [3, 4] {
             other_sender.send_replace(relayed(relay));
             wait_until_found(&nodes[0], other.id(), peer_record_is(&relayed(relay).peer_record)).await;
@@ -250,7 +243,7 @@ async fn a_node_whose_clock_was_set_back_is_found() {
         .put_mutable(&keypair(9), b"", value, ahead)
         .await
         .unwrap();
-    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
     wait_until_found(&nodes[1], client.id(), peer_record_is(&relayed(2).peer_record)).await;
@@ -283,7 +276,7 @@ async fn a_server_without_a_verified_address_publishes_no_record() {
 #[tokio::test]
 async fn peer_records_of_denied_nodes_are_not_returned() {
     let (network, nodes) = network(5).await;
-    let client = node(&network, 9, Node::builder().role(crate::RoleChoice::Client)).await;
+    let client = node(&network, 9, Node::builder().role(RoleChoice::Client)).await;
     let (_sender, reachability) = watch::channel(relayed(2));
     let _publisher = publisher(&client, reachability).start();
     wait_until_found(&nodes[0], client.id(), peer_record_is(&relayed(2).peer_record)).await;

@@ -4,12 +4,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use crab_nat::InternetProtocol::Udp;
 use crab_nat::{
-    GatewayAddress, InternetProtocol, MappingFailure, PortMapping, PortMappingOptions, PortMappingType,
-    TimeoutConfig, natpmp, pcp,
+    GatewayAddress, MappingFailure, PortMapping, PortMappingOptions, PortMappingType, TimeoutConfig, natpmp,
+    pcp,
 };
 
-use super::route::{Granted, Route};
+use super::route::{Granted, LIFETIME_SECS, Route};
 
 /// The router is one hop away, so the timeouts are short: 250, 500 and 1000 ms.
 const TIMEOUTS: TimeoutConfig = TimeoutConfig {
@@ -20,32 +21,21 @@ const TIMEOUTS: TimeoutConfig = TimeoutConfig {
 
 /// A granted mapping.
 #[derive(Debug)]
-pub(super) struct PcpMapping {
-    mapping: PortMapping,
-    /// The requested lifetime. A router that granted less may grant it later.
-    lifetime: Duration,
-}
+pub(super) struct PcpMapping(PortMapping);
 
 impl PcpMapping {
-    pub(super) async fn new(
-        route: &Route,
-        port: NonZeroU16,
-        lifetime: Duration,
-    ) -> Result<(Self, Granted), String> {
+    pub(super) async fn new(route: &Route, port: NonZeroU16) -> Result<(Self, Granted), String> {
         let gateway = GatewayAddress::IpV4(route.gateway);
-        let options = options(port, lifetime);
-        let asked = PortMapping::new(gateway, route.own.into(), InternetProtocol::Udp, port, options);
-        let mapping = match asked.await {
+        let options = options(port);
+        let mapping = match PortMapping::new(gateway, route.own.into(), Udp, port, options).await {
             // Some NAT-PMP routers ignore PCP requests instead of refusing them.
             Err(MappingFailure::Pcp(pcp::Failure::Timeout)) => {
-                natpmp::port_mapping(gateway, InternetProtocol::Udp, port, options)
-                    .await
-                    .map_err(MappingFailure::from)
+                let mapping = natpmp::port_mapping(gateway, Udp, port, options).await;
+                mapping.map_err(MappingFailure::from)
             }
-            asked => asked,
+            mapping => mapping,
         };
-        let mapping = mapping.map_err(|why| format!("PCP and NAT-PMP: {why}"))?;
-        let mapping = Self { mapping, lifetime };
+        let mapping = Self(mapping.map_err(|why| format!("PCP and NAT-PMP: {why}"))?);
         match mapping.granted().await {
             Ok(granted) => Ok((mapping, granted)),
             Err(why) => {
@@ -57,55 +47,53 @@ impl PcpMapping {
 
     /// Renews the mapping with the same nonce. This also restores it after a restart of the router.
     pub(super) async fn renew(&mut self) -> Result<Granted, String> {
-        let asked = options(self.mapping.external_port(), self.lifetime);
-        let gateway = self.mapping.gateway();
-        let port = self.mapping.internal_port();
-        let renewed = match self.mapping.mapping_type() {
-            PortMappingType::NatPmp => natpmp::port_mapping(gateway, InternetProtocol::Udp, port, asked)
-                .await
-                .map_err(|why| format!("NAT-PMP: {why}")),
+        let (gateway, port) = (self.0.gateway(), self.0.internal_port());
+        let options = options(self.0.external_port());
+        self.0 = match self.0.mapping_type() {
+            PortMappingType::NatPmp => {
+                let renewed = natpmp::port_mapping(gateway, Udp, port, options).await;
+                renewed.map_err(|why| format!("NAT-PMP: {why}"))?
+            }
             PortMappingType::Pcp {
                 client,
                 nonce,
                 external_ip,
             } => {
-                let request = pcp::BaseMapRequest::new(gateway, client, InternetProtocol::Udp, port);
-                pcp::port_mapping(request, Some(nonce), Some(external_ip), asked)
-                    .await
-                    .map_err(|why| format!("PCP: {why}"))
+                let request = pcp::BaseMapRequest::new(gateway, client, Udp, port);
+                let renewed = pcp::port_mapping(request, Some(nonce), Some(external_ip), options).await;
+                renewed.map_err(|why| format!("PCP: {why}"))?
             }
         };
-        self.mapping = renewed?;
         self.granted().await
     }
 
     pub(super) async fn remove(self) {
-        if let Err((why, _)) = self.mapping.try_drop().await {
+        if let Err((why, _)) = self.0.try_drop().await {
             tracing::debug!(%why, "the router did not remove the mapping, which will expire");
         }
     }
 
     async fn granted(&self) -> Result<Granted, String> {
-        let (ip, protocol): (IpAddr, _) = match self.mapping.mapping_type() {
+        let (ip, protocol): (IpAddr, _) = match self.0.mapping_type() {
             PortMappingType::Pcp { external_ip, .. } => (external_ip.to_canonical(), "PCP"),
             PortMappingType::NatPmp => {
-                let asked = natpmp::external_address(self.mapping.gateway(), Some(TIMEOUTS));
-                let ip = asked.await.map_err(|why| format!("NAT-PMP: {why}"))?;
+                let request = natpmp::external_address(self.0.gateway(), Some(TIMEOUTS));
+                let ip = request.await.map_err(|why| format!("NAT-PMP: {why}"))?;
                 (ip.into(), "NAT-PMP")
             }
         };
         Ok(Granted {
-            external: SocketAddr::new(ip, self.mapping.external_port().get()),
-            lifetime: Duration::from_secs(u64::from(self.mapping.lifetime())),
+            external: SocketAddr::new(ip, self.0.external_port().get()),
+            lifetime: Duration::from_secs(u64::from(self.0.lifetime())),
             protocol,
         })
     }
 }
 
-fn options(external: NonZeroU16, lifetime: Duration) -> PortMappingOptions {
+fn options(external: NonZeroU16) -> PortMappingOptions {
     PortMappingOptions {
         external_port: Some(external),
-        lifetime_seconds: u32::try_from(lifetime.as_secs()).ok(),
+        lifetime_seconds: Some(LIFETIME_SECS),
         timeout_config: Some(TIMEOUTS),
     }
 }

@@ -1,7 +1,13 @@
 //! The default route of the machine, and what its router grants.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
+
+use crate::connectivity::interfaces::source_address;
+
+/// The requested lifetime of a mapping (RFC 6886, section 3.3). A router that granted less may grant it later.
+pub(super) const LIFETIME_SECS: u32 = 2 * 3600;
+pub(super) const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECS as u64);
 
 /// A mapping as granted by the router.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,12 +36,12 @@ const SSDP: (Ipv4Addr, u16) = (Ipv4Addr::new(239, 255, 255, 250), 1900);
 impl Route {
     /// Reads the routing table. `listen_ip` is the address that the node listens at, if it is a single one.
     pub(super) async fn find(listen_ip: Option<Ipv4Addr>) -> Result<Self, String> {
-        let found = tokio::task::spawn_blocking(default_gateway).await;
-        let gateway = found
-            .ok()
-            .flatten()
-            .ok_or("no default route has a router with an IPv4 address")?;
-        let own = source_towards(gateway).ok_or("the interface of the default route has no IPv4 address")?;
+        let Ok(Some(gateway)) = tokio::task::spawn_blocking(default_gateway).await else {
+            return Err("no default route has a router with an IPv4 address".into());
+        };
+        let Some(IpAddr::V4(own)) = source_address(gateway.into()) else {
+            return Err("the interface of the default route has no IPv4 address".into());
+        };
         match listen_ip {
             Some(listen_ip) if listen_ip != own => Err(format!(
                 "the node listens only at {listen_ip}, but the router knows this machine as {own}"
@@ -58,12 +64,8 @@ fn default_gateway() -> Option<Ipv4Addr> {
 
 #[cfg(not(target_os = "linux"))]
 fn default_gateway() -> Option<Ipv4Addr> {
-    netdev::get_default_interface()
-        .ok()?
-        .gateway?
-        .ipv4
-        .first()
-        .copied()
+    let gateway = netdev::get_default_interface().ok()?.gateway?;
+    gateway.ipv4.first().copied()
 }
 
 /// The router of the default route with the lowest metric, from the text of `/proc/net/route`.
@@ -74,35 +76,17 @@ fn gateway_in(routes: &str) -> Option<Ipv4Addr> {
         let [_, "00000000", gateway, _, _, _, metric, "00000000", ..] = columns[..] else {
             return None;
         };
-        Some((
-            metric.parse::<u32>().ok()?,
-            u32::from_str_radix(gateway, 16).ok()?,
-        ))
+        let gateway = u32::from_str_radix(gateway, 16).ok()?;
+        Some((metric.parse::<u32>().ok()?, gateway))
     });
     let (_, gateway) = defaults.min()?;
     (gateway != 0).then(|| gateway.to_ne_bytes().into())
 }
 
-/// The source address of packets to a host. Connecting a UDP socket sends nothing.
-fn source_towards(host: Ipv4Addr) -> Option<Ipv4Addr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((host, 9)).ok()?;
-    match socket.local_addr().ok()?.ip() {
-        IpAddr::V4(own) => Some(own),
-        IpAddr::V6(_) => None,
-    }
-}
-
-/// Whether an address is not reachable from the internet: private (RFC 1918), link-local, and shared by the customers
-/// of a provider (RFC 6598).
+/// Whether an address is not reachable from the internet: private (RFC 1918), link-local, or in 100.64.0.0/10, which
+/// carrier-grade NATs use (RFC 6598).
 pub(super) fn is_behind_nat(ip: Ipv4Addr) -> bool {
-    ip.is_private() || ip.is_link_local() || is_shared(ip)
-}
-
-/// 100.64.0.0/10, used inside of carrier-grade NATs (RFC 6598).
-fn is_shared(ip: Ipv4Addr) -> bool {
-    let [first, second, ..] = ip.octets();
-    first == 100 && second & 0xc0 == 64
+    ip.is_private() || ip.is_link_local() || matches!(ip.octets(), [100, 64..=127, ..])
 }
 
 #[cfg(test)]

@@ -1,15 +1,16 @@
 //! The router of the local network, and the three protocols to request a mapping.
 
-use std::future::Future;
 use std::net::Ipv4Addr;
 use std::num::NonZeroU16;
+use std::pin::pin;
 use std::time::Duration;
 
+use futures::future::{Either, ready, select};
 use tokio::time::timeout;
 
 use super::pcp::PcpMapping;
 use super::route::{Granted, Route};
-use super::upnp::{Device, UpnpMapping};
+use super::upnp::{UpnpMapping, find_gateway};
 
 /// Timeout for removing the mapping from the router of a former network, which is probably unreachable.
 const FORMER_ROUTER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,11 +18,7 @@ const FORMER_ROUTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A router that can forward a port.
 pub(super) trait Router: Send + 'static {
     /// Requests or renews the mapping of a UDP port. The error is a sentence without its full stop.
-    fn map(
-        &mut self,
-        port: NonZeroU16,
-        lifetime: Duration,
-    ) -> impl Future<Output = Result<Granted, String>> + Send;
+    fn map(&mut self, port: NonZeroU16) -> impl Future<Output = Result<Granted, String>> + Send;
 
     /// Removes the mapping, if the router still answers.
     fn unmap(&mut self) -> impl Future<Output = ()> + Send;
@@ -38,8 +35,8 @@ pub(super) trait Router: Send + 'static {
 #[derive(Debug, Default)]
 pub(super) struct DefaultRouter {
     listen_ip: Option<Ipv4Addr>,
-    /// Set only by tests.
-    route: Option<Route>,
+    /// Replaces the default route in tests.
+    pub(super) route: Option<Route>,
     /// The granted mapping, with the route at that time.
     mapping: Option<(Route, Mapping)>,
 }
@@ -59,72 +56,41 @@ impl DefaultRouter {
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn at(route: Route) -> Self {
-        Self {
-            route: Some(route),
-            ..Self::default()
-        }
-    }
-
-    /// Moves the machine to another network.
-    #[cfg(test)]
-    pub(super) fn move_to(&mut self, route: Route) {
-        self.route = Some(route);
-    }
-
-    async fn find(&self) -> Result<Route, String> {
+    async fn find_route(&self) -> Result<Route, String> {
         match &self.route {
             Some(route) => Ok(route.clone()),
             None => Route::find(self.listen_ip).await,
         }
     }
 
-    async fn ask(&mut self, port: NonZeroU16, lifetime: Duration) -> Result<Granted, String> {
-        let route = self.find().await?;
-        let pcp = PcpMapping::new(&route, port, lifetime);
-        let device = Device::find(&route);
-        tokio::pin!(pcp, device);
-        // The UPnP search is slow, so it runs in parallel. The device is asked for a mapping only if PCP and NAT-PMP
+    async fn create_mapping(&mut self, port: NonZeroU16) -> Result<Granted, String> {
+        let route = self.find_route().await?;
+        // The UPnP search is slow, so it runs in parallel. The gateway is asked for a mapping only if PCP and NAT-PMP
         // fail, as there would be two otherwise.
-        let mut found = None;
-        let refused = loop {
-            tokio::select! {
-                biased;
-                mapped = &mut pcp => match mapped {
-                    Ok((mapping, granted)) => {
-                        self.mapping = Some((route.clone(), Mapping::Pcp(mapping)));
-                        return Ok(granted);
-                    }
-                    Err(why) => break why,
-                },
-                device = &mut device, if found.is_none() => found = Some(device),
+        let (pcp, search) = (pin!(PcpMapping::new(&route, port)), pin!(find_gateway(&route)));
+        let (pcp, search) = match select(pcp, search).await {
+            Either::Left((pcp, search)) => (pcp, Either::Left(search)),
+            Either::Right((gateway, pcp)) => (pcp.await, Either::Right(ready(gateway))),
+        };
+        let (mapping, granted) = match pcp {
+            Ok((mapping, granted)) => (Mapping::Pcp(mapping), granted),
+            Err(pcp_error) => {
+                let upnp = async { UpnpMapping::new(search.await?, &route, port).await };
+                let (mapping, granted) = upnp.await.map_err(|error| format!("{pcp_error}; {error}"))?;
+                (Mapping::Upnp(mapping), granted)
             }
         };
-        let device = match found {
-            Some(device) => device,
-            None => device.await,
-        };
-        let mapped = match device {
-            Ok(device) => UpnpMapping::new(device, &route, port, lifetime).await,
-            Err(why) => Err(why),
-        };
-        match mapped {
-            Ok((mapping, granted)) => {
-                self.mapping = Some((route.clone(), Mapping::Upnp(mapping)));
-                Ok(granted)
-            }
-            Err(why) => Err(format!("{refused}; {why}")),
-        }
+        self.mapping = Some((route.clone(), mapping));
+        Ok(granted)
     }
 }
 
 impl Router for DefaultRouter {
-    async fn map(&mut self, port: NonZeroU16, lifetime: Duration) -> Result<Granted, String> {
+    async fn map(&mut self, port: NonZeroU16) -> Result<Granted, String> {
         match &mut self.mapping {
             Some((_, Mapping::Pcp(mapping))) => mapping.renew().await,
-            Some((_, Mapping::Upnp(mapping))) => mapping.renew(lifetime).await,
-            None => self.ask(port, lifetime).await,
+            Some((_, Mapping::Upnp(mapping))) => mapping.renew().await,
+            None => self.create_mapping(port).await,
         }
     }
 
@@ -138,12 +104,12 @@ impl Router for DefaultRouter {
 
     /// A PCP mapping can be renewed only with its nonce: the router refuses another one until the mapping expires (RFC
     /// 6887, section 11.3). So the mapping is kept if gateway and own address are unchanged, or still unknown, as just
-    /// after a sleep: their appearance counts as another move.
+    /// after a sleep: their appearance counts as another change of network.
     async fn network_changed(&mut self) -> bool {
         let Some((granted_at, _)) = &self.mapping else {
             return false;
         };
-        let is_same_router = match self.find().await {
+        let is_same_router = match self.find_route().await {
             Ok(route) => (route.gateway, route.own) == (granted_at.gateway, granted_at.own),
             Err(_) => true,
         };

@@ -1,31 +1,32 @@
-//! When to request a mapping: at the start, after half of its lifetime, and ever more rarely after refusals.
+//! When to request a mapping: at the start, after half of its lifetime, and with back-off after refusals.
 
 use std::time::Duration;
 
 use kad_core::Instant;
 
-/// The requested lifetime (RFC 6886, section 3.3).
-pub(super) const LIFETIME: Duration = Duration::from_secs(2 * 3600);
+use super::route::LIFETIME;
+use crate::connectivity::backoff::Backoff;
 
 /// Shorter lifetimes count as this one, or the router could cause constant renewals.
 const MIN_LIFETIME: Duration = Duration::from_secs(120);
 
-/// The shortest pause between two renewals (RFC 6887, section 11.2.1).
+/// The shortest interval between two renewals (RFC 6887, section 11.2.1).
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(4);
 
-/// The pause after the first refusal; it doubles up to [`MAX_RETRY_DELAY`], as most routers that refuse always do.
+/// The delay after the first refusal; it doubles up to [`MAX_RETRY_DELAY`], as most routers that refuse always do.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// The longest pause: the user may enable port mapping in the router's settings, and should not wait for a day.
+/// The longest delay: the user may enable port mapping in the router's settings, and should not wait for a day.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// The schedule of one mapping.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    due: Instant,
+    /// When the next request is due.
+    pub(super) due: Instant,
     /// When the granted mapping expires.
     expiry: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Schedule {
@@ -34,23 +35,16 @@ impl Schedule {
         Self {
             due: now,
             expiry: None,
-            pause: MIN_RETRY_DELAY,
+            backoff: Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY),
         }
-    }
-
-    /// When the next request is due.
-    pub(super) fn due(&self) -> Instant {
-        self.due
     }
 
     /// The router has granted or renewed the mapping.
     pub(super) fn granted(&mut self, now: Instant, lifetime: Duration) {
         let lifetime = lifetime.clamp(MIN_LIFETIME, LIFETIME);
-        *self = Self {
-            due: now + lifetime / 2,
-            expiry: Some(now + lifetime),
-            pause: MIN_RETRY_DELAY,
-        };
+        self.due = now + lifetime / 2;
+        self.expiry = Some(now + lifetime);
+        self.backoff.reset();
     }
 
     /// The router has refused, or did not answer. Returns whether the last granted mapping is still valid.
@@ -58,22 +52,11 @@ impl Schedule {
         let left = self.expiry.map_or(Duration::ZERO, |expiry| expiry.since(now));
         if left < MIN_RENEWAL_INTERVAL {
             self.expiry = None;
-            self.due = now + self.pause;
-            self.pause = (self.pause * 2).min(MAX_RETRY_DELAY);
+            self.due = now + self.backoff.next_delay();
             return false;
         }
         self.due = now + (left / 2).max(MIN_RENEWAL_INTERVAL);
         true
-    }
-
-    /// The mapping may have expired during a sleep: renews it now.
-    pub(super) fn renew_now(&mut self, now: Instant) {
-        self.due = now;
-    }
-
-    /// The machine is in another network: the old mapping is void, and a new request is due now.
-    pub(super) fn reset(&mut self, now: Instant) {
-        *self = Self::new(now);
     }
 }
 
@@ -90,11 +73,11 @@ mod tests {
     #[test]
     fn a_mapping_is_renewed_after_half_of_its_lifetime() {
         let mut schedule = Schedule::new(at(5));
-        assert_eq!(schedule.due(), at(5));
+        assert_eq!(schedule.due, at(5));
         schedule.granted(at(6), Duration::from_secs(3600));
-        assert_eq!(schedule.due(), at(6 + 1800));
+        assert_eq!(schedule.due, at(6 + 1800));
         schedule.granted(at(1806), Duration::from_secs(7200));
-        assert_eq!(schedule.due(), at(1806 + 3600));
+        assert_eq!(schedule.due, at(1806 + 3600));
     }
 
     #[test]
@@ -103,11 +86,11 @@ mod tests {
         schedule.granted(at(0), Duration::from_secs(7200));
         let mut attempts = 0;
         loop {
-            let now = schedule.due();
+            let now = schedule.due;
             attempts += 1;
             if !schedule.refused(now) {
                 assert!(now <= at(7200) && now > at(7190), "{now:?}");
-                assert_eq!(schedule.due(), now + MIN_RETRY_DELAY);
+                assert_eq!(schedule.due, now + MIN_RETRY_DELAY);
                 break;
             }
         }
@@ -119,13 +102,13 @@ mod tests {
         let mut schedule = Schedule::new(at(0));
         let mut pauses = Vec::new();
         for _ in 0..9 {
-            let now = schedule.due();
+            let now = schedule.due;
             assert!(!schedule.refused(now));
-            pauses.push(schedule.due().since(now).as_secs());
+            pauses.push(schedule.due.since(now).as_secs());
         }
         assert_eq!(pauses, [60, 120, 240, 480, 960, 1920, 3600, 3600, 3600]);
-        schedule.reset(at(100));
-        assert_eq!(schedule.due(), at(100));
+        schedule = Schedule::new(at(100));
+        assert_eq!(schedule.due, at(100));
     }
 
     proptest! {
@@ -135,13 +118,13 @@ mod tests {
         ) {
             let mut schedule = Schedule::new(at(0));
             for answer in answers {
-                let now = schedule.due();
+                let now = schedule.due;
                 match answer {
                     Some(secs) => schedule.granted(now, Duration::from_secs(secs)),
                     None => { schedule.refused(now); }
                 }
-                prop_assert!(schedule.due().since(now) >= MIN_RENEWAL_INTERVAL);
-                prop_assert!(schedule.due().since(now) <= MAX_RETRY_DELAY);
+                prop_assert!(schedule.due.since(now) >= MIN_RENEWAL_INTERVAL);
+                prop_assert!(schedule.due.since(now) <= MAX_RETRY_DELAY);
             }
         }
     }

@@ -30,19 +30,19 @@ enum Call {
 struct Scripted {
     began: tokio::time::Instant,
     answer: Arc<Mutex<Result<Granted, String>>>,
-    /// Whether the machine is behind the same router after a move.
+    /// Whether the machine is behind the same router after a change of network.
     is_same_router: Arc<AtomicBool>,
-    done: mpsc::Sender<Call>,
+    calls: mpsc::Sender<Call>,
 }
 
 impl Router for Scripted {
-    async fn map(&mut self, _: NonZeroU16, _: Duration) -> Result<Granted, String> {
-        let _ = self.done.try_send(Call::Mapped(self.began.elapsed().as_secs()));
+    async fn map(&mut self, _: NonZeroU16) -> Result<Granted, String> {
+        let _ = self.calls.try_send(Call::Mapped(self.began.elapsed().as_secs()));
         self.answer.lock().unwrap().clone()
     }
 
     async fn unmap(&mut self) {
-        let _ = self.done.try_send(Call::Unmapped);
+        let _ = self.calls.try_send(Call::Unmapped);
     }
 
     async fn network_changed(&mut self) -> bool {
@@ -50,7 +50,7 @@ impl Router for Scripted {
     }
 
     fn discard(&mut self) {
-        let _ = self.done.try_send(Call::Discarded);
+        let _ = self.calls.try_send(Call::Discarded);
     }
 }
 
@@ -58,37 +58,37 @@ struct Fixture {
     mapping: PortMapping,
     answer: Arc<Mutex<Result<Granted, String>>>,
     is_same_router: Arc<AtomicBool>,
-    done: mpsc::Receiver<Call>,
-    network: watch::Sender<u64>,
+    calls: mpsc::Receiver<Call>,
+    network: watch::Sender<()>,
 }
 
 impl Fixture {
     fn new(answer: Result<Granted, String>) -> Self {
         let answer = Arc::new(Mutex::new(answer));
-        let (done, doing) = mpsc::channel(64);
-        let (network, changes) = watch::channel(0);
+        let (calls, call_receiver) = mpsc::channel(64);
+        let (network, changes) = watch::channel(());
         let is_same_router = Arc::new(AtomicBool::new(false));
         let router = Scripted {
             began: tokio::time::Instant::now(),
             answer: answer.clone(),
             is_same_router: is_same_router.clone(),
-            done,
+            calls,
         };
         Self {
             mapping: PortMapping::with(router, PORT, changes),
             answer,
             is_same_router,
-            done: doing,
+            calls: call_receiver,
             network,
         }
     }
 
     async fn next(&mut self) -> Call {
-        self.done.recv().await.unwrap()
+        self.calls.recv().await.unwrap()
     }
 
     fn mapped(&self) -> Option<SocketAddr> {
-        *self.mapping.mapped().borrow()
+        *self.mapping.mapped.borrow()
     }
 }
 
@@ -106,7 +106,7 @@ async fn a_mapping_is_renewed_while_the_node_runs_and_removed_at_shutdown() {
     for secs in [0, 3600, 7200] {
         assert_eq!(fixture.next().await, Call::Mapped(secs));
     }
-    let mut mapped = fixture.mapping.mapped();
+    let mut mapped = fixture.mapping.mapped.clone();
     assert_eq!(*mapped.borrow_and_update(), Some("8.8.8.8:4001".parse().unwrap()));
     // A changed external port is reported.
     *fixture.answer.lock().unwrap() = granted("8.8.8.8:4002", 7200);
@@ -114,7 +114,7 @@ async fn a_mapping_is_renewed_while_the_node_runs_and_removed_at_shutdown() {
     assert_eq!(*mapped.borrow(), Some("8.8.8.8:4002".parse().unwrap()));
     assert_eq!(fixture.next().await, Call::Mapped(10_800));
     fixture.mapping.close().await;
-    assert_eq!(fixture.done.recv().await, Some(Call::Unmapped));
+    assert_eq!(fixture.calls.recv().await, Some(Call::Unmapped));
     assert_eq!(*mapped.borrow_and_update(), None);
 }
 
@@ -140,10 +140,10 @@ async fn a_mapping_with_a_private_external_address_is_removed() {
 async fn a_mapping_is_dropped_after_a_change_of_network() {
     let mut fixture = Fixture::new(granted("8.8.8.8:4001", 7200));
     assert_eq!(fixture.next().await, Call::Mapped(0));
-    let mut mapped = fixture.mapping.mapped();
+    let mut mapped = fixture.mapping.mapped.clone();
     mapped.wait_for(Option::is_some).await.unwrap();
     *fixture.answer.lock().unwrap() = Err("there is no router".to_owned());
-    fixture.network.send_replace(1);
+    fixture.network.send_replace(());
     assert_eq!(fixture.next().await, Call::Discarded);
     assert_eq!(fixture.next().await, Call::Mapped(0));
     mapped.wait_for(Option::is_none).await.unwrap();
@@ -153,10 +153,10 @@ async fn a_mapping_is_dropped_after_a_change_of_network() {
 async fn after_a_sleep_behind_the_same_router_the_mapping_is_renewed() {
     let mut fixture = Fixture::new(granted("8.8.8.8:4001", 7200));
     assert_eq!(fixture.next().await, Call::Mapped(0));
-    let mut mapped = fixture.mapping.mapped();
+    let mut mapped = fixture.mapping.mapped.clone();
     mapped.wait_for(Option::is_some).await.unwrap();
     fixture.is_same_router.store(true, Ordering::Relaxed);
-    fixture.network.send_replace(1);
+    fixture.network.send_replace(());
     // The mapping is not dropped in between, and its lifetime starts again.
     assert_eq!(fixture.next().await, Call::Mapped(0));
     assert_eq!(fixture.next().await, Call::Mapped(3600));
@@ -175,60 +175,60 @@ async fn a_mapping_that_cannot_be_renewed_is_reported_until_it_expires() {
     loop {
         match fixture.next().await {
             Call::Mapped(secs) => last = secs,
-            done => break assert_eq!(done, Call::Discarded),
+            call => break assert_eq!(call, Call::Discarded),
         }
     }
     assert!((590..=600).contains(&last), "{last}");
     assert_eq!(fixture.mapped(), None);
 }
 
-async fn asked(protocol: Protocol) -> (Gateway, DefaultRouter, Result<Granted, String>) {
+fn router_at(route: Route) -> DefaultRouter {
+    let mut router = DefaultRouter::default();
+    router.route = Some(route);
+    router
+}
+
+async fn map_at_gateway(protocol: Protocol) -> (Gateway, DefaultRouter, Result<Granted, String>) {
     let gateway = Gateway::start(protocol).await;
-    let mut router = DefaultRouter::at(gateway.route());
-    let answer = router.map(PORT, Duration::from_secs(7200)).await;
+    let mut router = router_at(gateway.route());
+    let answer = router.map(PORT).await;
     (gateway, router, answer)
 }
 
 #[tokio::test]
 async fn a_pcp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Protocol::Pcp).await;
+    let (gateway, mut router, answer) = map_at_gateway(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
     assert_eq!(gateway.mapped(), [4001]);
-    assert_eq!(
-        router.map(PORT, Duration::from_secs(7200)).await,
-        gateway.granted("PCP", 3600)
-    );
+    assert_eq!(router.map(PORT).await, gateway.granted("PCP", 3600));
     assert_eq!(gateway.mapped(), [4001]);
     router.unmap().await;
     assert!(gateway.mapped().is_empty());
 }
 
 #[tokio::test]
-async fn after_a_move_a_pcp_mapping_is_renewed_with_its_nonce_or_removed() {
-    let (gateway, mut router, answer) = asked(Protocol::Pcp).await;
+async fn after_a_change_of_network_a_pcp_mapping_is_renewed_with_its_nonce_or_removed() {
+    let (gateway, mut router, answer) = map_at_gateway(Protocol::Pcp).await;
     assert_eq!(answer, gateway.granted("PCP", 3600));
     // After a sleep behind the same router, which refuses other nonces.
     assert!(router.network_changed().await);
-    let again = router.map(PORT, Duration::from_secs(7200)).await;
+    let again = router.map(PORT).await;
     assert_eq!(again, gateway.granted("PCP", 3600));
     // In another network, from which the first router still answers.
     let other = Gateway::start(Protocol::Pcp).await;
-    router.move_to(other.route());
+    router.route = Some(other.route());
     assert!(!router.network_changed().await);
     assert!(gateway.mapped().is_empty());
-    let elsewhere = router.map(PORT, Duration::from_secs(7200)).await;
+    let elsewhere = router.map(PORT).await;
     assert_eq!(elsewhere, other.granted("PCP", 3600));
     assert_eq!(other.mapped(), [4001]);
 }
 
 #[tokio::test]
 async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Protocol::NatPmp).await;
+    let (gateway, mut router, answer) = map_at_gateway(Protocol::NatPmp).await;
     assert_eq!(answer, gateway.granted("NAT-PMP", 3600));
-    assert_eq!(
-        router.map(PORT, Duration::from_secs(7200)).await,
-        gateway.granted("NAT-PMP", 3600)
-    );
+    assert_eq!(router.map(PORT).await, gateway.granted("NAT-PMP", 3600));
     assert_eq!(gateway.mapped(), [4001]);
     router.unmap().await;
     assert!(gateway.mapped().is_empty());
@@ -236,12 +236,9 @@ async fn a_nat_pmp_mapping_is_granted_renewed_and_removed() {
 
 #[tokio::test]
 async fn a_upnp_mapping_is_granted_renewed_and_removed() {
-    let (gateway, mut router, answer) = asked(Protocol::Upnp).await;
+    let (gateway, mut router, answer) = map_at_gateway(Protocol::Upnp).await;
     assert_eq!(answer, gateway.granted("UPnP", 7200));
-    assert_eq!(
-        router.map(PORT, Duration::from_secs(7200)).await,
-        gateway.granted("UPnP", 7200)
-    );
+    assert_eq!(router.map(PORT).await, gateway.granted("UPnP", 7200));
     assert_eq!(gateway.mapped(), [4001]);
     router.unmap().await;
     assert!(gateway.mapped().is_empty());
@@ -255,10 +252,7 @@ async fn without_an_answer_the_error_names_all_protocols() {
         ssdp: "127.93.1.1:1900".parse().unwrap(),
         trusted: Vec::new(),
     };
-    let why = DefaultRouter::at(route)
-        .map(PORT, Duration::from_secs(7200))
-        .await
-        .unwrap_err();
+    let why = router_at(route).map(PORT).await.unwrap_err();
     assert!(
         why.contains("PCP and NAT-PMP: ") && why.contains("UPnP: "),
         "{why}"

@@ -1,14 +1,16 @@
 //! UPnP (Internet Gateway Device, WANIPConnection), which most home routers support.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use igd_next::PortMappingProtocol::UDP;
 use igd_next::aio::Gateway;
 use igd_next::aio::tokio::{Tokio, search_gateway};
-use igd_next::{AddPortError, PortMappingProtocol, SearchOptions};
+use igd_next::{AddPortError, SearchOptions};
 
-use super::route::{Granted, Route};
+use super::route::{Granted, LIFETIME, LIFETIME_SECS, Route};
 
 /// Timeout of a search: devices may take up to two seconds to answer (UPnP Device Architecture, section 1.3.2: MX), and
 /// then send their description over HTTP.
@@ -17,21 +19,15 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// The description of the mapping in the router's user interface.
 const DESCRIPTION: &str = "nautilus-kad";
 
-/// A router with UPnP.
-#[derive(Debug)]
-pub(super) struct Device(Gateway<Tokio>);
-
-impl Device {
-    pub(super) async fn find(route: &Route) -> Result<Self, String> {
-        let mut options = SearchOptions::default();
-        options.bind_addr = SocketAddr::new(route.own.into(), 0);
-        options.broadcast_address = route.ssdp;
-        options.timeout = Some(SEARCH_TIMEOUT);
-        options.single_search_timeout = Some(SEARCH_TIMEOUT);
-        options.allowed_gateway_ips.clone_from(&route.trusted);
-        let found = search_gateway(options).await;
-        found.map(Self).map_err(|why| format!("UPnP: {why}"))
-    }
+/// Searches for a router with UPnP.
+pub(super) async fn find_gateway(route: &Route) -> Result<Gateway<Tokio>, String> {
+    let mut options = SearchOptions::default();
+    options.bind_addr = SocketAddr::new(route.own.into(), 0);
+    options.broadcast_address = route.ssdp;
+    options.timeout = Some(SEARCH_TIMEOUT);
+    options.single_search_timeout = Some(SEARCH_TIMEOUT);
+    options.allowed_gateway_ips.clone_from(&route.trusted);
+    search_gateway(options).await.map_err(describe)
 }
 
 /// A granted mapping.
@@ -44,33 +40,27 @@ pub(super) struct UpnpMapping {
 
 impl UpnpMapping {
     pub(super) async fn new(
-        device: Device,
+        gateway: Gateway<Tokio>,
         route: &Route,
         port: NonZeroU16,
-        lifetime: Duration,
     ) -> Result<(Self, Granted), String> {
-        let Device(gateway) = device;
         let local = SocketAddr::new(route.own.into(), port.get());
         let mut mapping = Self {
             gateway,
             external: port.get(),
             local,
         };
-        match mapping.add(lifetime).await {
-            Ok(()) => {}
+        match mapping.add().await {
             // Another machine in this network has the same external port.
             Err(AddPortError::PortInUse) => {
-                let any = mapping.gateway.add_any_port(
-                    PortMappingProtocol::UDP,
-                    local,
-                    seconds(lifetime),
-                    DESCRIPTION,
-                );
-                mapping.external = any.await.map_err(|why| format!("UPnP: {why}"))?;
+                let any = mapping
+                    .gateway
+                    .add_any_port(UDP, local, LIFETIME_SECS, DESCRIPTION);
+                mapping.external = any.await.map_err(describe)?;
             }
-            Err(why) => return Err(format!("UPnP: {why}")),
+            added => added.map_err(describe)?,
         }
-        match mapping.granted(lifetime).await {
+        match mapping.granted().await {
             Ok(granted) => Ok((mapping, granted)),
             Err(why) => {
                 mapping.remove().await;
@@ -79,48 +69,37 @@ impl UpnpMapping {
         }
     }
 
-    pub(super) async fn renew(&mut self, lifetime: Duration) -> Result<Granted, String> {
-        self.add(lifetime).await.map_err(|why| format!("UPnP: {why}"))?;
-        self.granted(lifetime).await
+    pub(super) async fn renew(&self) -> Result<Granted, String> {
+        self.add().await.map_err(describe)?;
+        self.granted().await
     }
 
     pub(super) async fn remove(self) {
-        let removed = self
-            .gateway
-            .remove_port(PortMappingProtocol::UDP, self.external)
-            .await;
-        if let Err(why) = removed {
+        if let Err(why) = self.gateway.remove_port(UDP, self.external).await {
             tracing::debug!(?why, "the router did not remove the mapping, which will expire");
         }
     }
 
-    async fn add(&self, lifetime: Duration) -> Result<(), AddPortError> {
-        let add = |secs| {
-            (self.gateway).add_port(
-                PortMappingProtocol::UDP,
-                self.external,
-                self.local,
-                secs,
-                DESCRIPTION,
-            )
-        };
-        match add(seconds(lifetime)).await {
+    async fn add(&self) -> Result<(), AddPortError> {
+        let (gateway, external, local) = (&self.gateway, self.external, self.local);
+        let add = |lifetime| gateway.add_port(UDP, external, local, lifetime, DESCRIPTION);
+        match add(LIFETIME_SECS).await {
             // A permanent mapping is removed at shutdown, and stays if the node crashes.
             Err(AddPortError::OnlyPermanentLeasesSupported) => add(0).await,
             added => added,
         }
     }
 
-    async fn granted(&self, lifetime: Duration) -> Result<Granted, String> {
-        let ip = (self.gateway.get_external_ip().await).map_err(|why| format!("UPnP: {why}"))?;
+    async fn granted(&self) -> Result<Granted, String> {
+        let ip = self.gateway.get_external_ip().await.map_err(describe)?;
         Ok(Granted {
             external: SocketAddr::new(ip, self.external),
-            lifetime,
+            lifetime: LIFETIME,
             protocol: "UPnP",
         })
     }
 }
 
-fn seconds(lifetime: Duration) -> u32 {
-    u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX)
+fn describe(error: impl Display) -> String {
+    format!("UPnP: {error}")
 }

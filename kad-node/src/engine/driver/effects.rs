@@ -1,27 +1,24 @@
 //! Executes the outputs of the state machine.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kad_core::{
-    Announcement, Contact, DueRecord, Event, Input, Keypair, Kind, MAX_SEEDS, MutableVersion, Now, Output,
-    RENEWED_LIFETIME, Record, Request, RequestId, Rules, Slot, Source, StoreId, StoreOp, StoreReply,
-    UnixTime, Verdict,
+    Announcement, Contact, DueRecord, Event, Input, Keypair, Kind, MutableVersion, Now, Output,
+    RENEWED_LIFETIME, Record, ReplyId, Request, RequestId, Response, Rules, Slot, Source, StoreId, StoreOp,
+    StoreReply, UnixTime, Verdict,
 };
-use kad_net::{Failure, Reply as _, Transport, TransportError as _, wire::Codec};
-use kad_store::{
-    StoreError,
-    answer::{self, Damage},
-};
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use kad_net::{Reply as _, Transport};
+use kad_store::StoreError;
+use kad_store::answer::{self, Damage};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 use super::{Completion, Driver, Requester};
 use crate::clock::unix_now;
 use crate::engine::membership::TableState;
 use crate::peer::identify_at;
-use crate::storage::policy::Policy;
 
 /// The minimum interval between dials to addresses that peers have for this node's id.
 const OWN_ID_DIAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -36,30 +33,7 @@ impl<T: Transport> Driver<T> {
                         request.abort();
                     }
                 }
-                Output::Response {
-                    reply_to,
-                    mut response,
-                } => {
-                    for contact in response.contacts_mut() {
-                        self.parts.transport.complete(contact);
-                    }
-                    let reply = match self.replies.remove(&reply_to) {
-                        Some(Requester::Peer(reply)) => reply,
-                        Some(Requester::Local(answer)) => {
-                            // The client may have cancelled its request.
-                            let _ = answer.send(response);
-                            continue;
-                        }
-                        None => continue,
-                    };
-                    let codec = self.parts.codec.clone();
-                    tokio::spawn(async move {
-                        match codec.encode_response(unix_now(), &response) {
-                            Ok(frame) => reply.send(frame).await,
-                            Err(error) => tracing::error!(%error, "a response could not be encoded"),
-                        }
-                    });
-                }
+                Output::Response { reply_to, response } => self.respond(reply_to, response),
                 Output::Store { id, op } => self.store(now, id, op),
                 Output::Event(event) => self.emit(event),
                 Output::Deadline(at) => self.deadline = self.parts.clock.at(at),
@@ -68,60 +42,60 @@ impl<T: Transport> Driver<T> {
     }
 
     fn request(&mut self, id: RequestId, to: Contact<T::Address>, request: Request) {
-        let exchange = Exchange {
-            transport: self.parts.transport.clone(),
-            codec: self.parts.codec.clone(),
-            repair_bytes: self.parts.repair_bytes.clone(),
-            policy: self.parts.policy.clone(),
-        };
-        let (client_mode, completions) = (self.parts.client_mode, self.completions.clone());
+        let (rpc, completions) = (self.parts.rpc.clone(), self.completions.clone());
+        let client_mode = self.parts.machine.is_client();
         let task = tokio::spawn(async move {
             let (reporter, mut progress) = watch::channel(false);
             let report = |sent| {
                 reporter.send_replace(sent);
             };
-            let asked = exchange.run(id, &to, client_mode, &request, &report);
-            tokio::pin!(asked);
-            let completion = loop {
+            let mut response = pin!(rpc.request(&to, client_mode, &request, &report));
+            let result = loop {
                 tokio::select! {
                     biased;
-                    completion = &mut asked => break completion,
+                    result = &mut response => break result,
                     Ok(()) = progress.changed() => {
                         let sent = *progress.borrow_and_update();
-                        let _ = completions.send(Completion::Progress { id, sent }).await;
+                        let _ = completions.send(Completion::Input(Input::Progress { id, sent })).await;
                     }
                 }
             };
             // The driver may have stopped.
-            let _ = completions.send(completion).await;
+            let _ = completions.send(Completion::Request(id, result)).await;
         });
         self.requests.insert(id, task.abort_handle());
     }
 
-    fn store(&mut self, now: Now, id: StoreId, op: StoreOp) {
-        let completions = self.completions.clone();
-        match op {
-            StoreOp::Get { query }
-                if !self.parts.reader.may_hold(query.key) || self.parts.policy.denies_key(query.key) =>
-            {
-                let reply = StoreReply::Found {
-                    found: Vec::new(),
-                    next: None,
-                };
-                self.parts
-                    .machine
-                    .handle(now, Input::Store { id, reply }, &mut self.outbox);
-            }
-            StoreOp::Due(asked) => {
-                let (reader, renewing) = (self.parts.reader.clone(), self.renewing(now.unix));
-                let on_damage = self.on_damage();
-                self.read(id, None, move || {
-                    let mut reply = answer::due(&reader, &renewing.rules, &asked, now.unix, on_damage)?;
-                    if let StoreReply::Due(due) = &mut reply {
-                        due.iter_mut().for_each(|due| renewing.renew(due));
+    fn respond(&mut self, reply_to: ReplyId, mut response: Response<T::Address>) {
+        for contact in response.contacts_mut() {
+            self.parts.rpc.transport.complete(contact);
+        }
+        match self.replies.remove(&reply_to) {
+            Some(Requester::Peer(reply)) => {
+                let codec = self.parts.rpc.codec.clone();
+                tokio::spawn(async move {
+                    match codec.encode_response(unix_now(), &response) {
+                        Ok(frame) => reply.send(frame).await,
+                        Err(error) => tracing::error!(%error, "a response could not be encoded"),
                     }
-                    Ok(reply)
                 });
+            }
+            // The client may have cancelled its request.
+            Some(Requester::Local(answer)) => drop(answer.send(response)),
+            None => {}
+        }
+    }
+
+    fn store(&mut self, now: Now, id: StoreId, op: StoreOp) {
+        let (reader, storage) = (&self.parts.reader, &self.parts.storage);
+        let rules = *self.parts.rpc.codec.rules();
+        // Set for a key without records, and if the store's queue is full.
+        let immediate_reply = match op {
+            StoreOp::Get { query }
+                if !reader.may_hold(query.key) || self.parts.rpc.policy.denies_key(query.key) =>
+            {
+                let (found, next) = (Vec::new(), None);
+                Some(StoreReply::Found { found, next })
             }
             StoreOp::Put {
                 entries,
@@ -130,43 +104,65 @@ impl<T: Transport> Driver<T> {
                 source,
                 sender,
             } => {
-                let done = answer(id, completions);
-                if !self.parts.storage.put(entries, due, own, (source, sender), done) {
-                    self.refuse(now, id);
-                }
+                let is_queued = storage.put(entries, due, own, (source, sender), self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
             }
-            StoreOp::Expire { now: unix, limit } => {
-                if !self.parts.storage.expire(unix, limit, answer(id, completions)) {
-                    self.refuse(now, id);
-                }
+            StoreOp::Expire { now, limit } => {
+                let is_queued = storage.expire(now, limit, self.on_written(id));
+                (!is_queued).then_some(StoreReply::Failed)
+            }
+            StoreOp::Due(query) => {
+                let (reader, on_damage, keypair) =
+                    (reader.clone(), self.on_damage(), self.parts.keypair.clone());
+                self.read(id, None, move || {
+                    let mut reply = answer::due(&reader, &rules, &query, now.unix, on_damage)?;
+                    if let StoreReply::Due(records) = &mut reply {
+                        for due in records {
+                            renew(due, &keypair, &rules, now.unix);
+                        }
+                    }
+                    Ok(reply)
+                });
+                None
             }
             op => {
-                let (reader, rules) = (self.parts.reader.clone(), *self.parts.codec.rules());
-                let on_damage = self.on_damage();
+                let (reader, on_damage) = (reader.clone(), self.on_damage());
                 let is_page = matches!(&op, StoreOp::Get { query } if query.kind == Kind::Provider);
                 let limit = is_page.then(|| self.page_reads.clone());
                 self.read(id, limit, move || {
                     answer::read(&reader, &op, &rules, now.unix, on_damage)
                 });
+                None
             }
+        };
+        if let Some(reply) = immediate_reply {
+            let input = Input::Store { id, reply };
+            self.parts.machine.handle(now, input, &mut self.outbox);
         }
     }
 
     /// Pins a record without publishing it.
     pub(super) fn pin(&mut self, record: Record, due: UnixTime, answer: oneshot::Sender<Verdict>) {
-        let (entries, source) = (vec![record.into()], Source::UNKNOWN);
-        // If the store's queue is full, the sender is dropped, which the caller takes for a failure.
-        let _ = self
-            .parts
-            .storage
-            .put(entries, due, true, (source, None), move |reply| {
-                let said = match reply {
-                    StoreReply::Put(verdicts) => verdicts.first().copied(),
-                    _ => None,
-                };
-                // The caller may have dropped the future.
-                let _ = answer.send(said.unwrap_or(Verdict::Failed));
-            });
+        let on_written = move |reply| {
+            let verdict = match reply {
+                StoreReply::Put(verdicts) => verdicts.first().copied(),
+                _ => None,
+            };
+            // The caller may have dropped the future.
+            let _ = answer.send(verdict.unwrap_or(Verdict::Failed));
+        };
+        let (entries, origin) = (vec![record.into()], (Source::UNKNOWN, None));
+        // If the store's queue is full, `answer` is dropped, which the caller treats as a failure.
+        let _ = self.parts.storage.put(entries, due, true, origin, on_written);
+    }
+
+    /// Returns the callback with which the store's thread answers the state machine.
+    fn on_written(&self, id: StoreId) -> impl FnOnce(StoreReply) + Send + use<T> {
+        let completions = self.completions.clone();
+        move |reply| {
+            // The driver may have stopped.
+            let _ = completions.blocking_send(Completion::Input(Input::Store { id, reply }));
+        }
     }
 
     /// Handles damaged records in the store: logs them, and removes unreadable ones, so that the next comparison with
@@ -182,14 +178,6 @@ impl<T: Transport> Driver<T> {
         }
     }
 
-    /// Reports a failure at once, as the store's queue is full.
-    fn refuse(&mut self, now: Now, id: StoreId) {
-        let reply = StoreReply::Failed;
-        self.parts
-            .machine
-            .handle(now, Input::Store { id, reply }, &mut self.outbox);
-    }
-
     /// Reads the store on a blocking thread, once `limit` has a permit. A panic of the reader counts as a failure.
     fn read(
         &self,
@@ -197,7 +185,7 @@ impl<T: Transport> Driver<T> {
         limit: Option<Arc<Semaphore>>,
         read: impl FnOnce() -> Result<StoreReply, StoreError> + Send + 'static,
     ) {
-        let (completions, policy) = (self.completions.clone(), self.parts.policy.clone());
+        let (completions, policy) = (self.completions.clone(), self.parts.rpc.policy.clone());
         let storage = self.parts.storage.clone();
         tokio::spawn(async move {
             let permit = match limit {
@@ -219,7 +207,9 @@ impl<T: Transport> Driver<T> {
                     StoreReply::Failed
                 }
             };
-            let _ = completions.send(Completion::Store { id, reply }).await;
+            let _ = completions
+                .send(Completion::Input(Input::Store { id, reply }))
+                .await;
         });
     }
 
@@ -247,12 +237,10 @@ impl<T: Transport> Driver<T> {
             }
             Event::ContactAdded(ref contact) => {
                 tracing::debug!(id = %contact.id, address = %contact.address, "contact added");
-                self.remember(contact.clone());
-                self.parts.table_state.send_if_modified(|table_state| {
-                    let first = *table_state == TableState::Empty;
-                    *table_state = (*table_state).max(TableState::HasContacts);
-                    first
-                });
+                self.parts.recent_contacts.push(contact.clone());
+                if *self.parts.table_state.borrow() == TableState::Empty {
+                    self.parts.table_state.send_replace(TableState::HasContacts);
+                }
             }
             Event::ClockOff { offset } => {
                 let (seconds, side) = (offset.unsigned_abs(), if offset > 0 { "ahead" } else { "behind" });
@@ -266,7 +254,7 @@ impl<T: Transport> Driver<T> {
             }
             Event::ContactRemoved(id) => tracing::debug!(%id, "contact removed"),
             Event::ContactMoved { ref from, ref to } => {
-                self.check_former_address(from.clone(), to.address.clone())
+                self.check_former_address(from.clone(), to.address.clone());
             }
             Event::OwnIdSeen(ref seen) => self.dial_own_id(seen.address.clone()),
             _ => {}
@@ -274,9 +262,7 @@ impl<T: Transport> Driver<T> {
         // There may be no receivers.
         let _ = self.parts.events.send(event);
     }
-}
 
-impl<T: Transport> Driver<T> {
     /// Dials the former address of a contact that was seen at another one. If it still answers there, it has several
     /// addresses, or a second node uses its key: the contact keeps its address.
     fn check_former_address(&self, contact: Contact<T::Address>, not_at: T::Address) {
@@ -284,16 +270,16 @@ impl<T: Transport> Driver<T> {
             return;
         };
         tracing::debug!(id = %contact.id, from = %contact.address, to = %not_at, "a contact has moved");
-        let (transport, completions) = (self.parts.transport.clone(), self.completions.clone());
+        let (transport, completions) = (self.parts.rpc.transport.clone(), self.completions.clone());
         tokio::spawn(async move {
             // Needs a new handshake, as a request could use the connection to the other address.
             let found = identify_at(&*transport, &contact.address).await;
-            let completion = match found {
-                Ok(found) if found.id == contact.id => Completion::Stays { contact, not_at },
-                _ => Completion::Gone { contact },
+            let input = match found {
+                Ok(found) if found.id == contact.id => Input::Stays { contact, not_at },
+                _ => Input::Gone { contact },
             };
             // The driver may have stopped.
-            let _ = completions.send(completion).await;
+            let _ = completions.send(Completion::Input(input)).await;
             drop(permit);
         });
     }
@@ -301,169 +287,57 @@ impl<T: Transport> Driver<T> {
     /// Dials an address that a peer has for this node's id. The transport detects whether another node uses the same
     /// key, and warns at both ends.
     fn dial_own_id(&mut self, address: T::Address) {
-        let now = Instant::now();
         if self
             .own_id_dialled
-            .is_some_and(|last| now.duration_since(last) < OWN_ID_DIAL_INTERVAL)
+            .is_some_and(|last| last.elapsed() < OWN_ID_DIAL_INTERVAL)
         {
             return;
         }
-        self.own_id_dialled = Some(now);
-        let transport = self.parts.transport.clone();
+        self.own_id_dialled = Some(Instant::now());
+        let transport = self.parts.rpc.transport.clone();
         tokio::spawn(async move { identify_at(&*transport, &address).await });
     }
-
-    fn remember(&self, contact: Contact<T::Address>) {
-        let Ok(mut recent_contacts) = self.parts.recent_contacts.lock() else {
-            return;
-        };
-        recent_contacts.retain(|known| known.id != contact.id);
-        recent_contacts.push_back(contact);
-        while recent_contacts.len() > MAX_SEEDS {
-            recent_contacts.pop_front();
-        }
-    }
-
-    fn renewing(&self, now: UnixTime) -> Renewer {
-        Renewer {
-            keypair: self.parts.keypair.clone(),
-            rules: *self.parts.codec.rules(),
-            now,
-        }
-    }
 }
 
-/// Renews records that this node has signed before they expire. Records of other keys cannot be renewed here; an event
+/// Signs a record of this node again, for its original lifetime. Records of other keys cannot be renewed here; an event
 /// notifies the application.
-struct Renewer {
-    keypair: Keypair,
-    rules: Rules,
-    now: UnixTime,
-}
-
-impl Renewer {
-    /// Renews a record for its original lifetime.
-    fn renew(&self, due: &mut DueRecord) {
-        let record = &due.record;
-        let is_ours = due.own && record.author() == Some(self.keypair.public()) && !record.is_tombstone();
-        let Some(before) = record.issued().filter(|_| is_ours) else {
-            return;
-        };
-        let lifetime = Duration::from_secs(record.expiry().secs_since(before));
-        let (issued, expiry, value) = (self.now, self.now + lifetime, record.value());
-        // A long-lived record need not be signed each time that it is republished.
-        if record.expiry() >= expiry.min(self.now + RENEWED_LIFETIME) {
-            return;
-        }
-        let renewed = match record.kind() {
-            Kind::Immutable => return,
-            Kind::Mutable => {
-                let (salt, seq) = (record.salt(), record.seq());
-                let version = MutableVersion {
-                    salt,
-                    seq,
-                    issued,
-                    expiry,
-                    value: Some(&value),
-                };
-                Record::mutable(&self.keypair, &version, &self.rules, issued)
-            }
-            Kind::Provider => {
-                let announcement = Announcement {
-                    key: record.key(),
-                    issued,
-                    expiry,
-                    payload: Some(&value),
-                };
-                Record::provider(&self.keypair, &announcement, &self.rules, issued)
-            }
-        };
-        match renewed {
-            Ok(record) => due.record = record,
-            Err(error) => tracing::error!(key = %record.key(), %error, "a record could not be renewed"),
-        }
+fn renew(due: &mut DueRecord, keypair: &Keypair, rules: &Rules, now: UnixTime) {
+    let record = &due.record;
+    let is_ours = due.own && record.author() == Some(keypair.public()) && !record.is_tombstone();
+    let Some(last_issued) = record.issued().filter(|_| is_ours) else {
+        return;
+    };
+    let lifetime = Duration::from_secs(record.expiry().secs_since(last_issued));
+    let (issued, expiry, value) = (now, now + lifetime, record.value());
+    // A long-lived record need not be signed each time that it is republished.
+    if record.expiry() >= expiry.min(now + RENEWED_LIFETIME) {
+        return;
     }
-}
-
-/// Returns the callback with which the store's thread answers the state machine.
-fn answer<A: Send + 'static>(
-    id: StoreId,
-    completions: mpsc::Sender<Completion<A>>,
-) -> impl FnOnce(StoreReply) + Send + 'static {
-    move |reply| {
-        // The driver may have stopped.
-        let _ = completions.blocking_send(Completion::Store { id, reply });
-    }
-}
-
-/// Sends a request, and decodes and verifies the response.
-struct Exchange<T> {
-    transport: Arc<T>,
-    codec: Codec,
-    repair_bytes: Arc<AtomicU64>,
-    policy: Arc<Policy>,
-}
-
-impl<T: Transport> Exchange<T> {
-    async fn run(
-        &self,
-        id: RequestId,
-        to: &Contact<T::Address>,
-        client_mode: bool,
-        request: &Request,
-        progress: &(dyn Fn(bool) + Sync),
-    ) -> Completion<T::Address> {
-        let frame = match self.codec.encode_request(unix_now(), client_mode, request) {
-            Ok(frame) => frame,
-            Err(error) => {
-                tracing::debug!(%error, "a request could not be encoded");
-                return Completion::Failure {
-                    id,
-                    failure: Failure::Local,
-                };
-            }
-        };
-        let repairs = matches!(request, Request::Compare { .. } | Request::Fetch { .. });
-        let asked = frame.len();
-        let answer = match self.transport.request_reporting(to, frame, progress).await {
-            Ok(answer) => answer,
-            Err(error) => {
-                tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
-                return Completion::Failure {
-                    id,
-                    failure: error.failure(),
-                };
-            }
-        };
-        if repairs {
-            let bytes = (asked + answer.frame.len()) as u64;
-            self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let renewed = match record.kind() {
+        Kind::Immutable => return,
+        Kind::Mutable => {
+            let version = MutableVersion {
+                salt: record.salt(),
+                seq: record.seq(),
+                issued,
+                expiry,
+                value: Some(&value),
+            };
+            Record::mutable(keypair, &version, rules, now)
         }
-        // Only requests that are answered from memory measure the round-trip time.
-        let round_trip = matches!(
-            request,
-            Request::Ping
-                | Request::FindNode {
-                    peer_record: false,
-                    ..
-                }
-        );
-        let rtt: Option<Duration> = round_trip.then_some(answer.took);
-        match self.codec.decode_response(unix_now(), answer.frame, request) {
-            Ok(response) => Completion::Response {
-                id,
-                at: self.transport.proven(to),
-                response: self.policy.of_response(response),
-                rtt,
-            },
-            Err(error) => {
-                tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
-                Completion::Failure {
-                    id,
-                    failure: Failure::Malformed,
-                }
-            }
+        Kind::Provider => {
+            let announcement = Announcement {
+                key: record.key(),
+                issued,
+                expiry,
+                payload: Some(&value),
+            };
+            Record::provider(keypair, &announcement, rules, now)
         }
+    };
+    match renewed {
+        Ok(record) => due.record = record,
+        Err(error) => tracing::error!(key = %record.key(), %error, "a record could not be renewed"),
     }
 }
 
@@ -491,8 +365,7 @@ mod tests {
             due: now,
             own: true,
         };
-        let renewing = Renewer { keypair, rules, now };
-        renewing.renew(&mut due);
+        renew(&mut due, &keypair, &rules, now);
         due.record.expiry().secs_since(now)
     }
 

@@ -11,7 +11,6 @@ use kad_net::quic::{QuicAddress, QuicConfig, QuicTransport, ReachConfig};
 use kad_net::wire::Scope;
 
 use super::*;
-use crate::builder::Assembly;
 use crate::{Builder, Node};
 
 /// Timeout, long enough for a busy machine.
@@ -47,14 +46,8 @@ fn transport(n: u8, role: RoleChoice) -> Arc<QuicTransport> {
 async fn node(n: u8, transport: &Arc<QuicTransport>, builder: Builder) -> Node {
     let reachability = Reachability::follow(transport.reach().network_report());
     let builder = builder.network("proof").scope(Scope::Any);
-    let assembly = Assembly {
-        keypair: key(n),
-        transport: transport.clone(),
-        files: None,
-        reachability: Some(reachability),
-        sockets: None,
-    };
-    builder.assemble(assembly).await.unwrap()
+    let node = builder.assemble(key(n), transport.clone(), None, Some(reachability), None);
+    node.await.unwrap()
 }
 
 async fn identify(from: &QuicTransport, to: &QuicTransport) {
@@ -83,8 +76,8 @@ async fn network(first: u8) -> (Vec<Arc<QuicTransport>>, Vec<Node>) {
         let builder = Builder::default().role(RoleChoice::Server);
         match nodes.last() {
             None => nodes.push(node(n, transport, builder).await),
-            Some(behind) => {
-                let builder = builder.bootstrap(behind.local().address.sockets()[0]);
+            Some(previous) => {
+                let builder = builder.bootstrap(previous.local().address.sockets()[0]);
                 let joining = node(n, transport, builder).await;
                 joining.joined().await.unwrap();
                 nodes.push(joining);
@@ -98,10 +91,10 @@ async fn newcomer(
     n: u8,
     transport: &Arc<QuicTransport>,
     bootstrap: &QuicTransport,
-    within: Duration,
+    timeout: Duration,
 ) -> Node {
     let mut builder = Builder::default().bootstrap(bootstrap.local().address.sockets()[0]);
-    builder.reachability_timeout = within;
+    builder.reachability_timeout = timeout;
     node(n, transport, builder).await
 }
 
@@ -159,10 +152,10 @@ impl Fixture {
             NetworkId::new("proof", &Parameters::default()),
             &Parameters::default(),
         );
-        let proof = ReachabilityCheck {
+        let check = ReachabilityCheck {
             reachability,
             codec: Codec::new(rules, Scope::Any),
-            within: CHECK_TIMEOUT,
+            timeout: CHECK_TIMEOUT,
         };
         let fixture = Self {
             sender,
@@ -170,7 +163,7 @@ impl Fixture {
             others: transports.iter().map(Transport::local).collect(),
             _transports: transports,
         };
-        (fixture, proof)
+        (fixture, check)
     }
 
     fn probe_progress(&self, probe_progress: ProbeProgress) {
@@ -183,56 +176,52 @@ impl Fixture {
             .send_modify(|reachability| reachability.role = Role::Server);
     }
 
-    /// Waits for a proof after two dials. Returns whether it came, the seconds until then, and further dials.
-    async fn wait(&self, proof: ReachabilityCheck<SocketAddr>) -> (bool, u64, usize) {
+    /// Runs the check after two dials. Returns whether the node was reached, the seconds until then, and further dials.
+    async fn wait(&self, check: ReachabilityCheck<SocketAddr>) -> (bool, u64, usize) {
         let began = Instant::now();
         let mut count = 0;
         let candidates = self.others.iter().cloned().inspect(|_| count += 1);
-        let found = proof.wait(&self.own, candidates, 2, 2).await;
-        (
-            matches!(found, CheckResult::Proven),
-            began.elapsed().as_secs(),
-            count,
-        )
+        let is_reached = check.wait(&self.own, candidates, 2, 2).await;
+        (is_reached, began.elapsed().as_secs(), count)
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_arriving_probes_a_node_joins_after_five_seconds() {
-    let (fixture, proof) = Fixture::new();
+    let (fixture, check) = Fixture::new();
     fixture.probe_progress(ProbeProgress::Silent);
-    assert_eq!(fixture.wait(proof).await, (false, 5, 2));
+    assert_eq!(fixture.wait(check).await, (false, 5, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_node_waits_longer_while_there_is_progress() {
     for probe_progress in [ProbeProgress::Heard, ProbeProgress::Asked] {
-        let (fixture, proof) = Fixture::new();
+        let (fixture, check) = Fixture::new();
         fixture.probe_progress(probe_progress);
         let proven = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
             fixture.proven();
         };
-        assert_eq!(tokio::join!(fixture.wait(proof), proven).0, (true, 12, 2));
+        assert_eq!(tokio::join!(fixture.wait(check), proven).0, (true, 12, 2));
         // Without further progress the wait ends.
-        let (fixture, proof) = Fixture::new();
+        let (fixture, check) = Fixture::new();
         fixture.probe_progress(probe_progress);
         let silent = async {
             tokio::time::sleep(Duration::from_secs(12)).await;
             fixture.probe_progress(ProbeProgress::Silent);
         };
-        assert_eq!(tokio::join!(fixture.wait(proof), silent).0, (false, 12, 2));
+        assert_eq!(tokio::join!(fixture.wait(check), silent).0, (false, 12, 2));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_helpers_one_more_node_is_contacted_each_second_up_to_eight() {
-    let (fixture, proof) = Fixture::new();
-    assert_eq!(fixture.wait(proof).await, (false, 5, MAX_DIALS - 2));
+    let (fixture, check) = Fixture::new();
+    assert_eq!(fixture.wait(check).await, (false, 5, MAX_DIALS - 2));
 }
 
 #[test]
-fn enough_strangers_are_left_or_there_is_no_wait() {
+fn enough_uncontacted_nodes_are_left_or_the_check_is_skipped() {
     // Four nodes are contacted in a large network, and fewer in a small one.
     assert_eq!(dial_count(1, 20), Some(3));
     assert_eq!(dial_count(4, 20), Some(0));
@@ -240,7 +229,7 @@ fn enough_strangers_are_left_or_there_is_no_wait() {
     assert_eq!(dial_count(1, 5), Some(2));
     assert_eq!(dial_count(1, 4), Some(1));
     assert_eq!(dial_count(0, 5), Some(2));
-    // With one contacted and three known nodes, there is one helper too few or one stranger too few.
+    // With one contacted and three known nodes, there is one helper too few or one prober too few.
     assert_eq!(dial_count(1, 3), None);
     assert_eq!(dial_count(4, 2), None);
     assert_eq!(dial_count(0, 0), None);
@@ -264,7 +253,7 @@ fn contacts_in_other_address_groups_come_first_and_then_other_hosts() {
         contact(7, "20.0.2.1:1"),
         contact(9, "20.0.8.1:1"),
     ];
-    let others = others(key(9).node_id(), &dialled, known);
+    let others = uncontacted(key(9).node_id(), &dialled, known);
     let order: Vec<_> = by_diversity(&dialled, others)
         .into_iter()
         .map(|contact| contact.id)

@@ -1,0 +1,27 @@
+//! Exponential back-off.
+
+use std::time::Duration;
+
+/// A delay that doubles with each use, up to a maximum.
+#[derive(Debug)]
+pub(super) struct Backoff {
+    min: Duration,
+    max: Duration,
+    delay: Duration,
+}
+
+impl Backoff {
+    pub(super) const fn new(min: Duration, max: Duration) -> Self {
+        Self { min, max, delay: min }
+    }
+
+    /// Returns the delay, and doubles it for the next call.
+    pub(super) fn next_delay(&mut self) -> Duration {
+        let doubled = (2 * self.delay).min(self.max);
+        std::mem::replace(&mut self.delay, doubled)
+    }
+
+    pub(super) const fn reset(&mut self) {
+        self.delay = self.min;
+    }
+}

@@ -1,0 +1,132 @@
+//! Requests and responses on their way between the driver and the transport: encoding, decoding and verification.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kad_core::{Contact, Failure, Request, Response};
+use kad_net::wire::Codec;
+use kad_net::{Inbound, Reply as _, Transport, TransportError as _};
+use tokio::sync::{Semaphore, mpsc};
+
+use crate::clock::unix_now;
+use crate::storage::policy::Policy;
+
+/// A transport that carries messages instead of frames. The policy filters the records in them.
+pub(crate) struct Rpc<T> {
+    pub(crate) transport: Arc<T>,
+    pub(crate) codec: Codec,
+    pub(crate) policy: Arc<Policy>,
+    /// Counts the bytes of comparisons and of the resulting fetches.
+    pub(crate) repair_bytes: Arc<AtomicU64>,
+}
+
+/// A decoded request of a peer.
+pub(super) struct Incoming<T: Transport> {
+    pub(super) from: Contact<T::Address>,
+    pub(super) client_mode: bool,
+    pub(super) request: Request,
+    pub(super) reply: T::Reply,
+}
+
+/// A decoded response of a peer.
+pub(super) struct VerifiedResponse<A> {
+    pub(super) response: Response<A>,
+    pub(super) rtt: Option<Duration>,
+    /// The verified address of the peer, if it differs from the one that was asked.
+    pub(super) proven: Option<A>,
+}
+
+impl<T: Transport> Rpc<T> {
+    /// Sends a request, and decodes and verifies the response.
+    pub(super) async fn request(
+        &self,
+        to: &Contact<T::Address>,
+        client_mode: bool,
+        request: &Request,
+        progress: &(dyn Fn(bool) + Sync),
+    ) -> Result<VerifiedResponse<T::Address>, Failure> {
+        let frame = self.codec.encode_request(unix_now(), client_mode, request);
+        let frame = frame.map_err(|error| {
+            tracing::debug!(%error, "a request could not be encoded");
+            Failure::Local
+        })?;
+        let sent_bytes = frame.len();
+        let answer = self.transport.request_reporting(to, frame, progress).await;
+        let answer = answer.map_err(|error| {
+            tracing::debug!(peer = %to.id, address = %to.address, %error, "a request failed");
+            error.failure()
+        })?;
+        if matches!(request, Request::Compare { .. } | Request::Fetch { .. }) {
+            let bytes = (sent_bytes + answer.frame.len()) as u64;
+            self.repair_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        let response = self.codec.decode_response(unix_now(), answer.frame, request);
+        let response = response.map_err(|error| {
+            tracing::debug!(peer = %to.id, %error, "a response could not be decoded");
+            Failure::Malformed
+        })?;
+        // Only requests that are answered from memory measure the round-trip time.
+        let measures_rtt = match request {
+            Request::Ping => true,
+            Request::FindNode { peer_record, .. } => !peer_record,
+            _ => false,
+        };
+        Ok(VerifiedResponse {
+            proven: self.transport.proven(to),
+            response: self.policy.of_response(response),
+            rtt: measures_rtt.then_some(answer.took),
+        })
+    }
+
+    /// Decodes requests from the transport, and passes them to the driver. A STORE is decoded in a task of its own, as
+    /// hashes and signatures take long to verify: 4 ms for 64 signed records. At most half of the processor cores do
+    /// so, so that a flood of them delays no other request.
+    pub(super) async fn accept(self: Arc<Self>, driver: mpsc::Sender<Incoming<T>>) {
+        let verifications = half_of_the_cores();
+        while let Some(inbound) = self.transport.accept().await {
+            if Codec::is_store(&inbound.frame) {
+                let (rpc, driver, verifications) = (self.clone(), driver.clone(), verifications.clone());
+                tokio::spawn(async move {
+                    // The semaphore is never closed.
+                    let _permit = verifications.acquire().await;
+                    rpc.decode(inbound, &driver).await;
+                });
+            } else {
+                self.decode(inbound, &driver).await;
+            }
+        }
+    }
+
+    /// Passes a valid request to the driver, and rejects an invalid one.
+    async fn decode(&self, inbound: Inbound<T::Address, T::Reply>, driver: &mpsc::Sender<Incoming<T>>) {
+        let Inbound { from, frame, reply } = inbound;
+        match self.codec.decode_request(unix_now(), frame) {
+            Ok(decoded) => {
+                let incoming = Incoming {
+                    from,
+                    client_mode: decoded.client_mode,
+                    request: self.policy.of_request(decoded.request),
+                    reply,
+                };
+                // If the driver has stopped, the reply is dropped, which notifies the peer.
+                let _ = driver.send(incoming).await;
+            }
+            Err(error) => {
+                tracing::debug!(peer = %from.id, %error, "a request could not be decoded");
+                let rejection: Response<T::Address> = Response::Rejected(error.rejection());
+                if let Ok(frame) = self.codec.encode_response(unix_now(), &rejection) {
+                    // A peer that does not read the rejection must not delay others. The transport limits the number of
+                    // these tasks.
+                    tokio::spawn(reply.send(frame));
+                }
+            }
+        }
+    }
+}
+
+/// A limit for CPU-bound work that peers can cause.
+pub(super) fn half_of_the_cores() -> Arc<Semaphore> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    Arc::new(Semaphore::new(cores.div_ceil(2)))
+}
