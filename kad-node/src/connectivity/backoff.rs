@@ -15,6 +15,10 @@ impl Backoff {
         Self { min, max, delay: min }
     }
 
+    pub(super) const fn delay(&self) -> Duration {
+        self.delay
+    }
+
     /// Returns the delay, and doubles it for the next call.
     pub(super) fn next_delay(&mut self) -> Duration {
         let doubled = (2 * self.delay).min(self.max);

@@ -193,6 +193,7 @@ impl<T: Transport> Joiner<T> {
         self.wait_for_contact().await
     }
 
+    /// Waits until the routing table has a contact; false if the node has stopped.
     async fn wait_for_contact(&self) -> bool {
         wait_until(&self.table_state, |state| *state > TableState::Empty).await
     }

@@ -7,12 +7,13 @@
 //!   timer ───────────►└────────┘◄──────────────────────────── completions ─────────────────────────┘
 //! ```
 //!
-//! Each turn handles a bounded batch of inputs: completions before the timer, commands, and new requests of peers. So a
-//! timeout never wins against an answer that has already arrived. The driver awaits only its channels.
+//! Each turn handles a bounded batch of inputs, by priority: completions, the timer, commands, new requests of peers. So
+//! a request whose response has already arrived never times out. The driver awaits only its channels.
 
 mod effects;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use kad_net::Transport;
 use kad_store::Reader;
 use tokio::sync::{Semaphore, broadcast, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::membership::{RecentContacts, TableState};
 use super::rpc::{Incoming, Rpc, VerifiedResponse, half_of_the_cores};
@@ -61,6 +62,7 @@ pub(crate) enum DriverCommand<A> {
     Role {
         client_mode: bool,
     },
+    /// Read from the state machine.
     Look(Inspector<A>),
     /// Pin a record, to be republished at `due`; the answer is the verdict of the store.
     Pin {
@@ -150,8 +152,7 @@ impl<T: Transport> Driver<T> {
         let mut commands = Vec::with_capacity(BATCH_SIZE);
         let mut results = Vec::with_capacity(BATCH_SIZE);
         let mut requests = Vec::with_capacity(BATCH_SIZE);
-        let timer = tokio::time::sleep_until(driver.deadline);
-        tokio::pin!(timer);
+        let mut timer = pin!(sleep_until(driver.deadline));
         let mut running = true;
         let mut catching_up = None;
         while running {
@@ -200,26 +201,20 @@ impl<T: Transport> Driver<T> {
     }
 
     fn complete(&mut self, completion: Completion<T::Address>) {
-        match completion {
-            Completion::Request(
-                id,
-                Ok(VerifiedResponse {
-                    response,
-                    rtt,
-                    proven,
-                }),
-            ) => {
-                self.requests.remove(&id);
-                if let Some(address) = proven {
+        let (id, result) = match completion {
+            Completion::Request(id, result) => (id, result),
+            Completion::Input(input) => return self.feed(input),
+        };
+        self.requests.remove(&id);
+        match result {
+            Ok(verified) => {
+                if let Some(address) = verified.proven {
                     self.feed(Input::Proven { id, address });
                 }
+                let VerifiedResponse { response, rtt, .. } = verified;
                 self.feed(Input::Response { id, response, rtt });
             }
-            Completion::Request(id, Err(failure)) => {
-                self.requests.remove(&id);
-                self.feed(Input::Failure { id, failure });
-            }
-            Completion::Input(input) => self.feed(input),
+            Err(failure) => self.feed(Input::Failure { id, failure }),
         }
     }
 

@@ -132,7 +132,6 @@ fn outcome_of<A, T: Outcome<A>>(event: Option<Event<A>>) -> Result<(QueryId, T, 
 }
 
 /// A [`DriverHandle`] for tasks of the node, which must not keep the node alive.
-#[derive(Clone)]
 pub(crate) struct WeakDriverHandle<A> {
     commands: mpsc::WeakSender<DriverCommand<A>>,
 }
@@ -146,9 +145,7 @@ impl<A: kad_net::WireAddress> WeakDriverHandle<A> {
 
     /// Whether the node has stopped, or is about to.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.commands
-            .upgrade()
-            .is_none_or(|commands| commands.is_closed())
+        self.commands.upgrade().is_none_or(|sender| sender.is_closed())
     }
 
     /// Runs a command, and returns its outcome. Dropping the future does not cancel the query at once: callers stop with

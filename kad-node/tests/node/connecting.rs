@@ -7,7 +7,7 @@ use kad_node::{ConnectError, Connection, Node, Peer, Protocol, RoleChoice};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
 
-/// No step takes so long, even on a busy machine: a peer record is out some ten seconds after its node has joined.
+/// Long enough for a busy machine: a peer record is published about ten seconds after its node has joined.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn with_timeout<T>(step: impl Future<Output = T>) -> T {
@@ -115,8 +115,8 @@ async fn a_client_is_reached_by_its_id_and_announces_when_it_stops() {
 async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
     let (first, peer) = first().await;
     let dialler = joined(&peer, true).await;
-    let listener = first.listen(protocol("door/1")).unwrap();
-    let connection = connect(&dialler, &first, "door/1").await;
+    let listener = first.listen(protocol("test/1")).unwrap();
+    let connection = connect(&dialler, &first, "test/1").await;
     let theirs = with_timeout(listener.accept()).await.unwrap();
     drop(connection);
     dialler.shutdown().await.unwrap();
@@ -127,7 +127,7 @@ async fn a_peer_learns_at_once_that_a_node_has_shut_down_with_a_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
+async fn a_peer_that_restarted_at_another_address_is_found_by_its_new_peer_record() {
     let (first, peer) = first().await;
     let dialler = joined(&peer, true).await;
     let key = kad_node::identity::generate(0).unwrap();
@@ -141,22 +141,22 @@ async fn a_peer_that_came_back_elsewhere_is_found_by_its_new_peer_record() {
             .await
             .unwrap();
         node.joined().await.unwrap();
-        let listener = node.listen(protocol("door/1")).unwrap();
+        let listener = node.listen(protocol("test/1")).unwrap();
         (node, listener)
     };
     let (target, _listener) = start_target().await;
-    drop(connect(&dialler, &target, "door/1").await);
+    drop(connect(&dialler, &target, "test/1").await);
     let old_address = target.local().address.clone();
-    // Its power goes, so its peer record stays as it is; `dialler` has read that a moment ago.
+    // A power failure leaves its peer record unchanged, which `dialler` has just cached.
     assert!(target.silence());
     let (target, _listener) = start_target().await;
     assert_ne!(target.local().address, old_address);
-    // Sooner than the peer record that was read would be forgotten anyway.
+    // Less than the lifetime of the cached peer record.
     let again = timeout(Duration::from_secs(45), async {
         loop {
-            match dialler.connect(target.id(), protocol("door/1")).await {
+            match dialler.connect(target.id(), protocol("test/1")).await {
                 Ok(connection) => return connection,
-                // Until the new peer record is out, the old one leads nowhere.
+                // Dials to the old address fail until the new peer record is published.
                 Err(ConnectError::Transport(_)) => tokio::task::yield_now().await,
                 Err(error) => panic!("{error}"),
             }

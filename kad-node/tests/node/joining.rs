@@ -23,7 +23,7 @@ fn address(n: u8) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, 0, n), 4000))
 }
 
-/// A node with the key of this number, at this address, that begins with the first one unless it is there itself.
+/// Starts a node with key `n` at address `at`. Its bootstrap node is at address 1.
 async fn node_at(network: &Network, n: u8, at: u8, role: RoleChoice) -> Node<SocketAddr> {
     let transport = network.join(id(n), address(at));
     let mut builder = Node::builder().role(role);
@@ -86,7 +86,7 @@ async fn a_node_that_shuts_down_cleanly_is_returned_by_no_peer_and_delays_none()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_was_killed_holds_up_no_client_that_joins() {
+async fn a_node_that_was_killed_delays_no_client_that_joins() {
     let network = network();
     let nodes = servers(&network, 6).await;
     assert!(network.disconnect(address(6)));
@@ -97,7 +97,7 @@ async fn a_node_that_was_killed_holds_up_no_client_that_joins() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_halves_of_a_network_find_each_other_after_their_bootstrap_node_came_back_without_contacts() {
+async fn two_partitions_merge_after_their_bootstrap_node_restarted_without_contacts() {
     let network = network();
     let old = servers(&network, 4).await;
     // Another node at its address has no contacts, so a node that joins through it finds none.
@@ -175,7 +175,7 @@ async fn a_second_node_with_the_same_key_displaces_the_first_from_no_table() {
     copy.shutdown().await.unwrap();
     sleep(MINUTE).await;
     all_have_the_original().await;
-    // One that really moves is found at its new address at once.
+    // A node whose address really changes is found at the new one at once.
     assert!(network.disconnect(address(6)));
     let moved = node_at(&network, 6, 61, RoleChoice::Server).await;
     moved.joined().await.unwrap();

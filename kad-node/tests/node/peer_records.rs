@@ -8,7 +8,7 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_net::quic::QuicAddress;
 use kad_node::{Node, NodeAddresses, Role, RoleChoice};
 
-/// Long enough for a machine that is busy with other things.
+/// Long enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn node(choice: RoleChoice, first: Option<&Node>) -> Node {
@@ -25,7 +25,7 @@ async fn node(choice: RoleChoice, first: Option<&Node>) -> Node {
     node
 }
 
-/// Asks until what is found is as it should be.
+/// Looks a node up until the result is as expected.
 async fn wait_until_found(
     node: &Node,
     other: &Node,
@@ -41,7 +41,7 @@ async fn wait_until_found(
     };
     tokio::time::timeout(TIMEOUT, polling)
         .await
-        .expect("it is not found as it should be")
+        .expect("the lookup should have the expected result")
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -21,7 +21,7 @@ const DIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a peer that did not answer is dialled again.
 const REDIAL_DELAY: Duration = Duration::from_secs(60);
 
-/// An announced node of the local network. Nothing of it is verified, not even the id.
+/// An announced node of the local network. None of its fields is verified, not even the id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LocalPeer {
     pub(crate) id: NodeId,
@@ -94,11 +94,8 @@ impl LocalPeers {
 
     /// When the next dial is due.
     pub(super) fn due(&self) -> Option<Instant> {
-        let dials = self
-            .known
-            .values()
-            .filter(|(_, state)| *state == DialState::Dialled);
-        if dials.count() >= MAX_DIALS {
+        let states = self.known.values().map(|(_, state)| *state);
+        if states.filter(|state| *state == DialState::Dialled).count() >= MAX_DIALS {
             return None;
         }
         let due = self.known.values().filter_map(|(peer, state)| match state {
@@ -149,10 +146,10 @@ impl LocalPeers {
     /// Selects the peer to replace when the list is full: for a server, one in client mode; otherwise one that did
     /// not answer. Peers that answered stay.
     fn replaceable(&self, now: Instant, is_server: bool) -> Option<NodeId> {
-        let mut known = self.known.values();
-        let client = known.find(|(peer, state)| is_server && !peer.is_server && *state != DialState::Dialled);
-        let mut known = self.known.values();
-        let unresponsive = known.find(|(_, state)| matches!(state, DialState::Due(at) if *at > now));
+        let peers = || self.known.values();
+        let client =
+            peers().find(|(peer, state)| is_server && !peer.is_server && *state != DialState::Dialled);
+        let unresponsive = peers().find(|(_, state)| matches!(state, DialState::Due(at) if *at > now));
         client.or(unresponsive).map(|(peer, _)| peer.id)
     }
 }

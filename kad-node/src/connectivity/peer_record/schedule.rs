@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::LIFETIME;
+use crate::connectivity::backoff::Backoff;
 
 /// The longest delay after failures; it doubles from the minimum interval.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -12,25 +13,24 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// The schedule of the next write.
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// The minimum interval between two writes.
-    min_interval: Duration,
+    /// How long a change is delayed: at the start and in a new network, several addresses are detected within a moment.
+    settle_delay: Duration,
+    /// The minimum interval between two attempts, which grows with failures.
+    backoff: Backoff,
     /// Since when the record differs from the published one.
     changed_since: Option<Instant>,
-    /// The last attempt.
-    tried: Option<Instant>,
-    /// Failed attempts since the last success.
-    failures: u32,
+    last_attempt: Option<Instant>,
     /// When the published record has to be renewed.
     renewal: Option<Instant>,
 }
 
 impl Schedule {
-    pub(super) const fn new(min_interval: Duration) -> Self {
+    pub(super) fn new(min_interval: Duration) -> Self {
         Self {
-            min_interval,
+            settle_delay: min_interval / 5,
+            backoff: Backoff::new(min_interval, MAX_RETRY_DELAY),
             changed_since: None,
-            tried: None,
-            failures: 0,
+            last_attempt: None,
             renewal: None,
         }
     }
@@ -42,29 +42,27 @@ impl Schedule {
 
     /// When to write; `None` if there is nothing to write.
     pub(super) fn due(&self) -> Option<Instant> {
-        // At the start and after a move, several addresses are detected within a moment.
-        let settled = self.changed_since.map(|since| since + self.min_interval / 5);
+        let settled = self.changed_since.map(|since| since + self.settle_delay);
         let due = settled.into_iter().chain(self.renewal).min()?;
-        let delay = self.min_interval.saturating_mul(1 << self.failures.min(10));
-        let earliest = self.tried.map_or(due, |tried| tried + delay.min(MAX_RETRY_DELAY));
+        let earliest = self.last_attempt.map_or(due, |at| at + self.backoff.delay());
         Some(due.max(earliest))
     }
 
     pub(super) fn written(&mut self, now: Instant) {
         self.changed_since = None;
-        self.tried = Some(now);
-        self.failures = 0;
+        self.last_attempt = Some(now);
+        self.backoff.reset();
         self.renewal = Some(now + LIFETIME / 2);
     }
 
     /// Retries soon, as the cause of the failures may be over.
     pub(super) const fn reset_failures(&mut self) {
-        self.failures = 0;
+        self.backoff.reset();
     }
 
     pub(super) fn failed(&mut self, now: Instant) {
-        self.tried = Some(now);
-        self.failures = self.failures.saturating_add(1);
+        self.last_attempt = Some(now);
+        self.backoff.next_delay();
     }
 }
 
