@@ -50,7 +50,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `builder` | assembles and stops a node |
+//! | `builder` | configures a node, starts its tasks, and stops them |
 //! | [`files`], [`crawl`] | files of any size; crawls of the network, and the full routing table |
 //! | `node` | the handle [`Node`] |
 //! | `connectivity` | joining, server or client mode, the peer record, port mapping, mDNS, saved contacts |
@@ -85,8 +85,7 @@ mod peer;
 mod private;
 mod storage;
 
-pub use self::builder::{Builder, DEFAULT_NETWORK};
-pub use self::connectivity::local_network::Mdns;
+pub use self::builder::{Builder, DEFAULT_NETWORK, Mdns};
 pub use self::connectivity::role::{Role, RoleChoice};
 pub use self::crawl::full_table::{FullTable, TableMode};
 pub use self::crawl::{Crawl, CrawlOptions};

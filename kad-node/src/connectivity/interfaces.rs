@@ -3,9 +3,9 @@
 //! The addresses are polled every two seconds, which takes less than a millisecond and works on all systems. The same
 //! poll detects a sleep, during which the wall clock advances and the monotonic one does not.
 //!
-//! A machine has *moved* when its source address towards the internet has changed. New bridges of containers and
-//! temporary IPv6 addresses (RFC 8981) are reported as addresses, but are no move. Limit: a move without a sleep to a
-//! network that assigns the same private address is not detected, as routers are not compared.
+//! The network has changed when the source address towards the internet has. New bridges of containers and temporary
+//! IPv6 addresses (RFC 8981) are reported as addresses only. Limit: a change without a sleep to a network that assigns
+//! the same private address is not detected, as routers are not compared.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -15,23 +15,27 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The polling interval: short, so that a laptop that is opened elsewhere is connected again within seconds.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Addresses of this machine that are read; hosts of containers may have more, which others cannot use.
 const MAX_ADDRESSES: usize = 64;
 
 /// If the wall clock gains this much on the monotonic one, the machine was asleep, and its connections are dead.
-const ASLEEP: Duration = Duration::from_secs(20);
+const SLEEP_THRESHOLD: Duration = Duration::from_secs(20);
+
+/// Documentation addresses (RFC 5737, RFC 3849), which the default routes cover.
+const INTERNET_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
+const INTERNET_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
 
 /// The addresses of the machine at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct State {
+struct Snapshot {
     addresses: BTreeSet<IpAddr>,
-    /// The source addresses towards the internet.
-    sources: (Option<Ipv4Addr>, Option<Ipv6Addr>),
+    /// The source addresses towards the internet, of IPv4 and IPv6.
+    sources: (Option<IpAddr>, Option<IpAddr>),
 }
 
-impl State {
+impl Snapshot {
     fn now() -> std::io::Result<Self> {
         let found = if_addrs::get_if_addrs()?.into_iter();
         let usable = found
@@ -39,13 +43,16 @@ impl State {
             .map(|interface| interface.ip());
         Ok(Self {
             addresses: usable.take(MAX_ADDRESSES).collect(),
-            sources: sources(),
+            sources: (source_address(INTERNET_V4), source_address(INTERNET_V6)),
         })
     }
 
     /// Whether the machine is in another network than before.
-    fn is_elsewhere(&self, before: &Self) -> bool {
-        let prefix = |ip: Option<Ipv6Addr>| ip.map(|ip| ip.to_bits() >> 64);
+    fn is_other_network(&self, before: &Self) -> bool {
+        let prefix = |ip| match ip {
+            Some(IpAddr::V6(ip)) => Some(ip.to_bits() >> 64),
+            _ => None,
+        };
         let ((v4, v6), (v4_before, v6_before)) = (self.sources, before.sources);
         let offline = v4.is_none() && v6.is_none();
         // Without a default route, compare all addresses.
@@ -53,37 +60,21 @@ impl State {
     }
 }
 
-/// The source addresses of the default routes. Connecting a UDP socket looks up the route without sending a packet. The
-/// targets are documentation addresses (RFC 5737, RFC 3849).
-fn sources() -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
-    let source = |bind: SocketAddr, target: SocketAddr| {
-        let socket = UdpSocket::bind(bind).ok()?;
-        socket.connect(target).ok()?;
-        Some(socket.local_addr().ok()?.ip())
+/// The source address of packets to a host. Connecting a UDP socket looks up the route without sending a packet.
+pub(super) fn source_address(host: IpAddr) -> Option<IpAddr> {
+    let wildcard: IpAddr = match host {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let v4 = source(
-        (Ipv4Addr::UNSPECIFIED, 0).into(),
-        (Ipv4Addr::new(198, 51, 100, 1), 9).into(),
-    );
-    let v6 = source(
-        (Ipv6Addr::UNSPECIFIED, 0).into(),
-        (Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9).into(),
-    );
-    let v4 = v4.and_then(|ip| match ip {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(_) => None,
-    });
-    let v6 = v6.and_then(|ip| match ip {
-        IpAddr::V6(ip) => Some(ip),
-        IpAddr::V4(_) => None,
-    });
-    (v4, v6)
+    let socket = UdpSocket::bind((wildcard, 0)).ok()?;
+    socket.connect((host, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip())
 }
 
 /// The state of the last poll.
 #[derive(Debug, Default)]
 struct Tracker {
-    last: Option<State>,
+    last: Option<Snapshot>,
     clocks: Option<(Instant, SystemTime)>,
     /// Configured listening addresses that the machine does not have now.
     missing: BTreeSet<IpAddr>,
@@ -93,40 +84,37 @@ struct Tracker {
 #[derive(Debug, PartialEq, Eq)]
 struct Change {
     addresses: Option<Vec<IpAddr>>,
-    has_moved: bool,
+    network_changed: bool,
     /// Listening addresses that have disappeared.
-    gone: Vec<IpAddr>,
-    back: Vec<IpAddr>,
+    lost: Vec<IpAddr>,
+    restored: Vec<IpAddr>,
 }
 
 impl Tracker {
-    fn diff(&mut self, state: State, listens: &[IpAddr], (monotonic, wall): (Instant, SystemTime)) -> Change {
-        let slept = self
-            .clocks
-            .replace((monotonic, wall))
-            .is_some_and(|(then, wall_then)| {
-                let passed = wall.duration_since(wall_then).unwrap_or_default();
-                passed.saturating_sub(monotonic.saturating_duration_since(then)) > ASLEEP
-            });
-        let missing: BTreeSet<IpAddr> = listens
-            .iter()
-            .filter(|ip| !state.addresses.contains(ip))
-            .copied()
-            .collect();
-        let gone: Vec<_> = missing.difference(&self.missing).copied().collect();
-        let back: Vec<_> = self.missing.difference(&missing).copied().collect();
-        self.missing = missing;
-        let before = self.last.replace(state.clone());
-        let changed = before
-            .as_ref()
-            .is_none_or(|before| before.addresses != state.addresses);
-        let elsewhere = before.is_some_and(|before| state.is_elsewhere(&before));
-        Change {
-            addresses: changed.then(|| state.addresses.into_iter().collect()),
-            has_moved: elsewhere || slept || !back.is_empty(),
-            gone,
-            back,
-        }
+    fn diff(
+        &mut self,
+        state: Snapshot,
+        listens: &[IpAddr],
+        (monotonic, wall): (Instant, SystemTime),
+    ) -> Change {
+        let slept = self.clocks.is_some_and(|(monotonic_before, wall_before)| {
+            let passed = wall.duration_since(wall_before).unwrap_or_default();
+            passed.saturating_sub(monotonic - monotonic_before) > SLEEP_THRESHOLD
+        });
+        let missing = listens.iter().filter(|ip| !state.addresses.contains(ip));
+        let missing: BTreeSet<IpAddr> = missing.copied().collect();
+        let restored: Vec<_> = self.missing.difference(&missing).copied().collect();
+        let last = self.last.as_ref();
+        let has_other_addresses = last.is_none_or(|last| last.addresses != state.addresses);
+        let is_other_network = last.is_some_and(|last| state.is_other_network(last));
+        let change = Change {
+            addresses: has_other_addresses.then(|| state.addresses.iter().copied().collect()),
+            network_changed: is_other_network || slept || !restored.is_empty(),
+            lost: missing.difference(&self.missing).copied().collect(),
+            restored,
+        };
+        (self.last, self.clocks, self.missing) = (Some(state), Some((monotonic, wall)), missing);
+        change
     }
 }
 
@@ -134,8 +122,10 @@ impl Tracker {
 #[derive(Debug)]
 pub(crate) struct Interfaces {
     task: JoinHandle<()>,
-    addresses: watch::Receiver<Vec<IpAddr>>,
-    moves: watch::Receiver<u64>,
+    /// All addresses of the machine except loopback and link-local ones; empty until the first poll.
+    pub(crate) addresses: watch::Receiver<Vec<IpAddr>>,
+    /// Signals each change of network, and each resume from sleep.
+    pub(crate) changes: watch::Receiver<()>,
 }
 
 impl Interfaces {
@@ -147,55 +137,44 @@ impl Interfaces {
             .filter(|ip| !ip.is_unspecified() && !ip.is_loopback())
             .collect();
         let (address_sender, addresses) = watch::channel(Vec::new());
-        let (move_sender, moves) = watch::channel(0_u64);
+        let (change_sender, changes) = watch::channel(());
         let task = tokio::spawn(async move {
             let mut tracker = Tracker::default();
-            let mut polls = tokio::time::interval(LOOK_EVERY);
+            let mut polls = tokio::time::interval(POLL_INTERVAL);
             polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 polls.tick().await;
                 // The system call may block while the network changes.
-                let Ok(state) = tokio::task::spawn_blocking(State::now).await else {
-                    return; // The runtime ends.
-                };
-                let state = match state {
-                    Ok(state) => state,
-                    Err(error) => {
+                let state = match tokio::task::spawn_blocking(Snapshot::now).await {
+                    Ok(Ok(state)) => state,
+                    Ok(Err(error)) => {
                         tracing::debug!(%error, "the addresses of this machine could not be read");
                         continue;
                     }
+                    // The runtime shuts down.
+                    Err(_) => return,
                 };
                 let change = tracker.diff(state, &listens, (Instant::now(), SystemTime::now()));
-                for ip in change.gone {
+                for ip in change.lost {
                     tracing::warn!(%ip, "this machine has lost a listening address; the node uses it again when it returns");
                 }
-                for ip in change.back {
+                for ip in change.restored {
                     tracing::info!(%ip, "a listening address has returned");
                 }
                 if let Some(addresses) = change.addresses {
                     address_sender.send_replace(addresses);
                 }
-                if change.has_moved {
+                if change.network_changed {
                     tracing::info!("the network has changed");
-                    move_sender.send_modify(|moves| *moves += 1);
+                    change_sender.send_replace(());
                 }
             }
         });
         Self {
             task,
             addresses,
-            moves,
+            changes,
         }
-    }
-
-    /// All addresses of the machine except loopback and link-local ones; empty until the first poll.
-    pub(crate) fn addresses(&self) -> watch::Receiver<Vec<IpAddr>> {
-        self.addresses.clone()
-    }
-
-    /// Counts moves.
-    pub(crate) fn moves(&self) -> watch::Receiver<u64> {
-        self.moves.clone()
     }
 }
 
@@ -209,8 +188,8 @@ impl Drop for Interfaces {
 mod tests {
     use super::*;
 
-    fn state(addresses: &[&str], v4: Option<&str>, v6: Option<&str>) -> State {
-        State {
+    fn state(addresses: &[&str], v4: Option<&str>, v6: Option<&str>) -> Snapshot {
+        Snapshot {
             addresses: addresses.iter().map(|ip| ip.parse().unwrap()).collect(),
             sources: (v4.map(|ip| ip.parse().unwrap()), v6.map(|ip| ip.parse().unwrap())),
         }
@@ -230,21 +209,25 @@ mod tests {
         Clocks(Instant::now(), SystemTime::now())
     }
 
-    fn moves(polls: &[State]) -> Vec<bool> {
+    fn network_changes(polls: &[Snapshot]) -> Vec<bool> {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         polls
             .iter()
-            .map(|state| tracker.diff(state.clone(), &[], clocks.pass(2, 0)).has_moved)
+            .map(|state| {
+                tracker
+                    .diff(state.clone(), &[], clocks.pass(2, 0))
+                    .network_changed
+            })
             .collect()
     }
 
     #[test]
-    fn a_changed_source_address_is_a_move() {
+    fn a_changed_source_address_is_a_change_of_network() {
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
         let offline = state(&[], None, None);
         let office = state(&["10.2.3.4"], Some("10.2.3.4"), None);
         assert_eq!(
-            moves(&[
+            network_changes(&[
                 home.clone(),
                 home.clone(),
                 offline,
@@ -256,7 +239,7 @@ mod tests {
         );
         let with_v6 = |ip: &str| state(&["192.168.1.7", ip], Some("192.168.1.7"), Some(ip));
         assert_eq!(
-            moves(&[
+            network_changes(&[
                 home.clone(),
                 with_v6("2001:db8:1::1"),
                 with_v6("2001:db8:2::1"),
@@ -267,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bridges_and_temporary_addresses_are_reported_but_are_no_move() {
+    fn bridges_and_temporary_addresses_are_reported_but_are_no_change_of_network() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), Some("2001:db8:1::7"));
         let bridge = state(
@@ -277,31 +260,31 @@ mod tests {
         );
         tracker.diff(home, &[], clocks.pass(2, 0));
         let change = tracker.diff(bridge.clone(), &[], clocks.pass(2, 0));
-        assert!(!change.has_moved);
+        assert!(!change.network_changed);
         assert_eq!(change.addresses.unwrap().len(), 2);
         assert_eq!(tracker.diff(bridge, &[], clocks.pass(2, 0)).addresses, None);
     }
 
     #[test]
-    fn without_a_default_route_another_address_is_a_move() {
+    fn without_a_default_route_another_address_is_a_change_of_network() {
         let cable = |ip: &str| state(&[ip], None, None);
         assert_eq!(
-            moves(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
+            network_changes(&[cable("192.168.1.7"), cable("192.168.1.7"), cable("192.168.5.7")]),
             [false, false, true]
         );
     }
 
     #[test]
-    fn a_sleep_is_a_move_and_a_delay_is_not() {
+    fn a_sleep_is_a_change_of_network_and_a_delay_is_not() {
         let (mut tracker, mut clocks) = (Tracker::default(), clocks());
         let home = state(&["192.168.1.7"], Some("192.168.1.7"), None);
-        let mut has_moved =
-            |awake, asleep| (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).has_moved;
-        assert!(!has_moved(2, 0));
-        assert!(!has_moved(90, 0), "the thread was delayed");
-        assert!(!has_moved(2, 5), "the clock was set");
-        assert!(has_moved(2, 3600));
-        assert!(!has_moved(2, 0));
+        let mut network_changed =
+            |awake, asleep| (tracker.diff(home.clone(), &[], clocks.pass(awake, asleep))).network_changed;
+        assert!(!network_changed(2, 0));
+        assert!(!network_changed(90, 0), "the thread was delayed");
+        assert!(!network_changed(2, 5), "the clock was set");
+        assert!(network_changed(2, 3600));
+        assert!(!network_changed(2, 0));
     }
 
     #[test]
@@ -310,9 +293,9 @@ mod tests {
         let listens: [IpAddr; 1] = ["192.168.1.7".parse().unwrap()];
         let here = state(&["192.168.1.7", "10.0.0.1"], Some("10.0.0.1"), None);
         let away = state(&["10.0.0.1"], Some("10.0.0.1"), None);
-        let mut diff = |state: &State| {
+        let mut diff = |state: &Snapshot| {
             let change = tracker.diff(state.clone(), &listens, clocks.pass(2, 0));
-            (change.gone.len(), change.back.len(), change.has_moved)
+            (change.lost.len(), change.restored.len(), change.network_changed)
         };
         let changes: Vec<_> = [&here, &away, &away, &here, &here]
             .into_iter()
@@ -332,7 +315,7 @@ mod tests {
 
     #[test]
     fn the_addresses_of_this_machine_can_be_read() {
-        let state = State::now().unwrap();
+        let state = Snapshot::now().unwrap();
         assert!(!state.addresses.iter().any(IpAddr::is_loopback));
     }
 }
