@@ -7,7 +7,7 @@
 //! `docs/protocol.md` specifies every byte for other implementations, with test vectors that the tests of this crate
 //! read. The body uses the standard configuration of bincode 2, which only this module depends on.
 //!
-//! The codec has its own types for each message, so that a change of the core's types cannot change the protocol by
+//! The codec names each field that it writes, so that a change of the core's types cannot change the protocol by
 //! accident. Truncated or oversized frames, unknown mandatory flags and excessive element counts are refused with a
 //! specific error before anything is allocated. Decoding verifies every record (about 50 µs for a signature), so
 //! decode on the task that received the frame.
@@ -35,6 +35,7 @@ use self::body::BodyWriter;
 pub use self::contacts::{SMALLEST_CONTACT, read_contact, write_contact};
 pub use self::datagrams::{DATAGRAM_OVERHEAD, Datagrams};
 pub use self::error::{DecodeError, EncodeError};
+use self::records::Context;
 use crate::{Request, Response, Rules, UnixTime};
 
 /// Largest frame in bytes, header included: a record of maximum size, a full list of contacts, and the other fields.
@@ -47,7 +48,7 @@ pub const VERSION: u8 = 1;
 /// Size of the header: version, kind and flags.
 pub const HEADER_BYTES: usize = 3;
 
-/// Most extensions of a body, with room for later versions.
+/// Most extensions of a body, which leaves space for later versions.
 pub const MAX_EXTENSIONS: usize = 16;
 
 /// Most bytes of all extension payloads of one frame.
@@ -67,7 +68,7 @@ const FLAGS_MUST_UNDERSTAND: u8 = 0xf0;
 /// Number of the extension that requests the target's peer record in FIND_NODE and carries it in NODES.
 const EXTENSION_PEER_RECORD: u16 = 1;
 
-/// Kinds of frames. The kind of an answer is that of its request with the top bit set; OFFER is answered with STORED.
+/// Kinds of frames. The kind of a response is that of its request with the top bit set; OFFER is answered with STORED.
 mod kind {
     pub(super) const PING: u8 = 0x01;
     pub(super) const FIND_NODE: u8 = 0x02;
@@ -120,7 +121,7 @@ impl Codec {
         &self.rules
     }
 
-    /// Contacts dropped from answers because none of their addresses was in scope.
+    /// Contacts dropped from responses because none of their addresses was in scope.
     #[must_use]
     pub fn contacts_dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed) as u64
@@ -139,13 +140,7 @@ impl Codec {
         let flags = u8::from(client_mode) * FLAG_CLIENT_MODE;
         let mut body = BodyWriter::new(requests::kind(request), flags, USUAL_BYTES);
         requests::write(&mut body, now, request)?;
-        let wants_peer_record = matches!(
-            request,
-            Request::FindNode {
-                peer_record: true,
-                ..
-            }
-        );
+        let wants_peer_record = matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
         body.finish_with(wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])))
     }
 
@@ -168,7 +163,7 @@ impl Codec {
     /// fails only its own entry.
     pub fn decode_request(&self, now: UnixTime, frame: Bytes) -> Result<IncomingRequest, DecodeError> {
         let (header, mut body) = body::open(&frame)?;
-        let mut request = requests::read(self, now, &frame, header.kind, &mut body)?;
+        let mut request = requests::read(&mut Context::new(self, now, &frame), header.kind, &mut body)?;
         let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
         if let Request::FindNode { peer_record, .. } = &mut request {
             *peer_record = extension.is_some();
@@ -177,10 +172,10 @@ impl Codec {
         Ok(IncomingRequest { client_mode, request })
     }
 
-    /// Encodes an answer without the records that have expired by `now`.
+    /// Encodes a response without the records that have expired by `now`.
     ///
     /// # Errors
-    /// If the answer exceeds the limits of the core; see [`EncodeError`].
+    /// If the response exceeds the limits of the core; see [`EncodeError`].
     pub fn encode_response<A: EncodeAddress>(
         &self,
         now: UnixTime,
@@ -192,7 +187,7 @@ impl Codec {
         body.finish_with(peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)))
     }
 
-    /// Decodes and verifies the answer to `asked`. Records share the memory of the frame.
+    /// Decodes and verifies the response to `asked`. Records share the memory of the frame.
     ///
     /// # Errors
     /// If the frame is malformed, does not answer the request, or has a record that is invalid or was not requested.
@@ -203,10 +198,11 @@ impl Codec {
         asked: &Request,
     ) -> Result<Response<A>, DecodeError> {
         let (header, mut body) = body::open(&frame)?;
-        let mut response = responses::read(self, now, &frame, header.kind, &mut body, asked)?;
+        let mut cx = Context::new(self, now, &frame);
+        let mut response = responses::read(&mut cx, header.kind, &mut body, asked)?;
         let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
         if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {
-            *peer_record = responses::read_peer_record(self, now, frame.slice_ref(bytes), asked)?;
+            *peer_record = responses::read_peer_record(&cx, bytes, asked)?;
         }
         Ok(response)
     }

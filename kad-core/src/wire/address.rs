@@ -87,8 +87,8 @@ impl Scope {
             Self::Global => is_global(socket),
             Self::Any => {
                 let ip = socket.ip().to_canonical();
-                let to_many = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
-                socket.port() != 0 && !ip.is_unspecified() && !to_many
+                let is_group = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
+                socket.port() != 0 && !ip.is_unspecified() && !is_group
             }
         }
     }
@@ -144,13 +144,10 @@ pub fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError>
 /// Writes an address that consists of IP sockets.
 ///
 /// # Errors
-/// [`EncodeError::TooManySockets`].
+/// If there are more than [`MAX_SOCKETS`].
 pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<(), EncodeError> {
-    if sockets.len() > MAX_SOCKETS {
-        return Err(EncodeError::TooManySockets);
-    }
-    body.count(sockets.len())?;
-    sockets.iter().try_for_each(|&socket| write_socket(body, socket))
+    let write = |body: &mut BodyWriter, socket: &SocketAddr| write_socket(body, *socket);
+    body.list("sockets", MAX_SOCKETS, sockets, write)
 }
 
 /// Reads what [`write_sockets`] wrote, without the sockets outside of the scope.
@@ -158,13 +155,9 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
 pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
-    let mut sockets = Vec::new();
-    for _ in 0..body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)? {
-        let socket = read_socket(body)?;
-        if scope == Scope::Any || is_global(socket) {
-            sockets.push(socket);
-        }
-    }
+    let count = body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)?;
+    let mut sockets = body.elements(count, read_socket)?;
+    sockets.retain(|&socket| scope == Scope::Any || is_global(socket));
     Ok(sockets)
 }
 

@@ -26,9 +26,9 @@ const CONFIG: Config = bincode::config::standard().with_limit::<MAX_FRAME>();
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// What the message is.
+    /// The kind of message.
     pub kind: u8,
-    /// Its flags; all that a receiver must understand are known.
+    /// The flags. None of them is an unknown mandatory one.
     pub flags: u8,
 }
 
@@ -62,7 +62,7 @@ impl<'a> BodyReader<'a> {
         Self(DecoderImpl::new(Rest(body), CONFIG, ()))
     }
 
-    /// Reads a byte, an integer, a fixed array, an option of these, or a struct that derives bincode's `Decode`.
+    /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has bincode's `Decode`.
     ///
     /// # Errors
     /// If the bytes are not such a value.
@@ -78,18 +78,31 @@ impl<'a> BodyReader<'a> {
         BorrowDecode::borrow_decode(&mut self.0).map_err(refusal)
     }
 
-    /// Reads the length of a list. Each element has at least `smallest` bytes.
+    /// Reads the length of a list whose elements have at least `min_size` bytes each.
     ///
     /// # Errors
-    /// If there are more than `most` elements, or more than fit into the body; `name` is for the message.
-    pub fn count(&mut self, name: &'static str, most: usize, smallest: usize) -> Result<usize, DecodeError> {
+    /// If there are more than `max` elements, or more than fit into the body. `name` appears in the error.
+    pub fn count(&mut self, name: &'static str, max: usize, min_size: usize) -> Result<usize, DecodeError> {
         let count = self.value::<u64>()?;
-        let count = usize::try_from(count).ok().filter(|&count| count <= most);
+        let count = usize::try_from(count).ok().filter(|&count| count <= max);
         let count = count.ok_or(DecodeError::TooManyElements(name))?;
-        match count * smallest > self.remaining() {
+        match count * min_size > self.remaining() {
             true => Err(DecodeError::Truncated),
             false => Ok(count),
         }
+    }
+
+    /// Reads `count` elements, a number that [`count`](Self::count) has checked.
+    pub(super) fn elements<T>(
+        &mut self,
+        count: usize,
+        mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let mut elements = Vec::with_capacity(count);
+        for _ in 0..count {
+            elements.push(read(self)?);
+        }
+        Ok(elements)
     }
 
     /// Skips all extensions and checks that no bytes follow.
@@ -189,6 +202,21 @@ impl BodyWriter {
         self.value(&(count as u64))
     }
 
+    /// Writes a list of at most `max` elements. `name` appears in the error.
+    pub(super) fn list<T>(
+        &mut self,
+        name: &'static str,
+        max: usize,
+        elements: &[T],
+        mut write: impl FnMut(&mut Self, &T) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeError> {
+        if elements.len() > max {
+            return Err(EncodeError::TooManyElements(name));
+        }
+        self.count(elements.len())?;
+        elements.iter().try_for_each(|element| write(self, element))
+    }
+
     /// Ends the frame without extensions.
     ///
     /// # Errors
@@ -244,7 +272,7 @@ impl<'a> BorrowReader<'a> for Rest<'a> {
     }
 }
 
-/// Capacity beyond a large value.
+/// Capacity reserved after a large value, for the fields that follow it.
 const SPARE: usize = 64;
 
 /// A buffer that refuses to exceed [`MAX_FRAME`].

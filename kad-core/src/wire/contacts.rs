@@ -42,13 +42,7 @@ pub(super) fn write<A: EncodeAddress>(
     body: &mut BodyWriter,
     contacts: &[Contact<A>],
 ) -> Result<(), EncodeError> {
-    if contacts.len() > MAX_CLOSER {
-        return Err(EncodeError::TooManyContacts);
-    }
-    body.count(contacts.len())?;
-    contacts
-        .iter()
-        .try_for_each(|contact| write_contact(body, contact))
+    body.list("contacts", MAX_CLOSER, contacts, write_contact)
 }
 
 /// Reads contacts, and drops and counts those without an address in scope.

@@ -95,12 +95,10 @@ impl<A: EncodeAddress> Datagrams<A> {
             let is_round_trip = matches!(request, Request::Ping | Request::FindNode { .. });
             let rtt = is_round_trip.then(|| now.monotonic.since(*sent));
             self.requests.remove(&id);
+            let failure = Failure::Malformed;
             return Ok(match response {
                 Ok(response) => Input::Response { id, response, rtt },
-                Err(_) => Input::Failure {
-                    id,
-                    failure: Failure::Malformed,
-                },
+                Err(_) => Input::Failure { id, failure },
             });
         }
         let message = match self.codec.decode_request(now.unix, frame) {

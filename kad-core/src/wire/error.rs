@@ -9,28 +9,15 @@ pub enum EncodeError {
     /// More than [`MAX_FRAME`](crate::wire::MAX_FRAME) bytes. The other limits prevent this.
     #[error("the frame would be too large")]
     TooLarge,
-    /// More records or verdicts than [`MAX_RECORDS`](crate::MAX_RECORDS).
-    #[error("too many records")]
-    TooManyRecords,
+    /// A list with too many elements; the field names it.
+    #[error("too many {0}")]
+    TooManyElements(&'static str),
     /// Records of more than [`MAX_RECORD_BYTES`](crate::MAX_RECORD_BYTES) bytes together.
     #[error("too many bytes of records")]
     TooManyRecordBytes,
-    /// More contacts than [`MAX_CLOSER`](crate::MAX_CLOSER).
-    #[error("too many contacts")]
-    TooManyContacts,
-    /// An address with more sockets than [`MAX_SOCKETS`](crate::wire::MAX_SOCKETS).
-    #[error("too many sockets in an address")]
-    TooManySockets,
     /// An address of more than [`MAX_ADDRESS_BYTES`](crate::wire::MAX_ADDRESS_BYTES).
     #[error("an address is too long")]
     LongAddress,
-    /// More parts or differences than [`MAX_COMPARED`](crate::summary::MAX_COMPARED).
-    #[error("too many parts")]
-    TooManyParts,
-    /// More marks than [`MAX_LISTED`](crate::summary::MAX_LISTED) in a part or
-    /// [`MAX_MARKS`](crate::summary::MAX_MARKS) in total.
-    #[error("too many marks")]
-    TooManyMarks,
     /// A STORE entry holds an error instead of a record.
     #[error("a STORE entry holds no record: {0}")]
     NoRecord(RecordError),
@@ -49,7 +36,7 @@ pub enum DecodeError {
     /// An unsupported protocol version.
     #[error("unknown version {0}")]
     UnknownVersion(u8),
-    /// An unknown kind of message, or a request in place of an answer or vice versa.
+    /// An unknown kind of message, or a request in place of a response or vice versa.
     #[error("unknown kind of message {0:#04x}")]
     UnknownKind(u8),
     /// Unknown flags that a receiver must understand.
@@ -79,11 +66,11 @@ pub enum DecodeError {
     /// A required address is missing or outside of the scope.
     #[error("no usable address")]
     BadAddress,
-    /// An answer to another kind of request.
-    #[error("the answer {0:#04x} does not belong to the request")]
+    /// A response to another kind of request.
+    #[error("the response {0:#04x} does not belong to the request")]
     UnexpectedAnswer(u8),
-    /// A record in the answer is invalid, or has another key than requested.
-    #[error("a record in the answer is invalid: {0}")]
+    /// A record in the response is invalid, or has another key than requested.
+    #[error("a record in the response is invalid: {0}")]
     Record(RecordError),
     /// A record of another kind than requested.
     #[error("a record of another kind than requested")]
@@ -109,7 +96,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The answer to a request with this error: unsupported if a later version may define it, otherwise malformed.
+    /// The response to a request with this error: unsupported if a later version may define it, otherwise malformed.
     #[must_use]
     pub const fn rejection(&self) -> Rejection {
         match self {

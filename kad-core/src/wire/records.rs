@@ -4,54 +4,72 @@
 //! record  remaining  length  bytes…
 //! ```
 
-use crate::{Duration, Kind, MAX_RECORD_BYTES, RawRecord, Record, RecordError, UnixTime};
 use bytes::Bytes;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeError};
+use crate::{Duration, Kind, MAX_RECORD_BYTES, RawRecord, Record, RecordError, UnixTime};
 
 /// Smallest size of an encoded record: two empty fields.
 pub(super) const SMALLEST_RECORD: usize = 2;
 
-/// Limits the total size of the records in one message, when reading and writing.
-#[derive(Default)]
-pub(super) struct RecordBytes(usize);
+/// Writes the records of one frame, at most [`MAX_RECORD_BYTES`] together.
+pub(super) struct RecordWriter {
+    now: UnixTime,
+    total: usize,
+}
 
-impl RecordBytes {
-    pub(super) fn write(
-        &mut self,
-        body: &mut BodyWriter,
-        now: UnixTime,
-        record: &Record,
-    ) -> Result<(), EncodeError> {
+impl RecordWriter {
+    pub(super) const fn new(now: UnixTime) -> Self {
+        Self { now, total: 0 }
+    }
+
+    pub(super) fn write(&mut self, body: &mut BodyWriter, record: &Record) -> Result<(), EncodeError> {
         let bytes = record.as_bytes();
-        self.0 += bytes.len();
-        if self.0 > MAX_RECORD_BYTES {
+        self.total += bytes.len();
+        if self.total > MAX_RECORD_BYTES {
             return Err(EncodeError::TooManyRecordBytes);
         }
         // Signed records contain their expiry.
         body.value(&match record.kind() {
-            Kind::Immutable => record.expiry().secs_since(now),
+            Kind::Immutable => record.expiry().secs_since(self.now),
             Kind::Mutable | Kind::Provider => 0,
         })?;
         body.bytes(bytes)
     }
+}
 
-    /// The outer result concerns the frame, the inner one only this record.
-    pub(super) fn read(
+/// The state of decoding one frame.
+pub(super) struct Context<'a> {
+    pub(super) codec: &'a Codec,
+    pub(super) now: UnixTime,
+    pub(super) frame: &'a Bytes,
+    /// Bytes of the records read so far, at most [`MAX_RECORD_BYTES`].
+    record_bytes: usize,
+}
+
+impl<'a> Context<'a> {
+    pub(super) const fn new(codec: &'a Codec, now: UnixTime, frame: &'a Bytes) -> Self {
+        Self {
+            codec,
+            now,
+            frame,
+            record_bytes: 0,
+        }
+    }
+
+    /// Reads and verifies a record. The outer result concerns the frame, the inner one only this record.
+    pub(super) fn read_record(
         &mut self,
-        codec: &Codec,
-        now: UnixTime,
-        frame: &Bytes,
         body: &mut BodyReader<'_>,
     ) -> Result<Result<Record, RecordError>, DecodeError> {
         let remaining = Duration::from_secs(body.value()?);
         let bytes = body.bytes()?;
-        self.0 += bytes.len();
-        if self.0 > MAX_RECORD_BYTES {
+        self.record_bytes += bytes.len();
+        if self.record_bytes > MAX_RECORD_BYTES {
             return Err(DecodeError::TooManyRecordBytes);
         }
-        let raw = RawRecord::parse(frame.slice_ref(bytes), now + remaining);
-        Ok(raw.and_then(|raw| Record::verify(raw, &codec.rules, now)))
+        let raw = RawRecord::parse(self.frame.slice_ref(bytes), self.now + remaining);
+        Ok(raw.and_then(|raw| Record::verify(raw, &self.codec.rules, self.now)))
     }
 }

@@ -1,74 +1,54 @@
-//! Bodies of DHT answers, and checks that they match the request.
+//! Bodies of DHT responses, and checks that they match the request.
 
 use alloc::vec::Vec;
 
+use super::body::{BodyReader, BodyWriter};
+use super::records::{Context, RecordWriter, SMALLEST_RECORD};
+use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
 use crate::{
     FindValue, Found, ID_BYTES, Kind, MAX_PEER_RECORD_BYTES, MAX_RECORDS, NodeId, RawRecord, Record,
-    RecordError, Rejection, Request, Response, Segment, UnixTime, Verdict, Want,
+    RecordError, Rejection, Request, Response, UnixTime, Verdict, Want,
 };
-use bincode::{Decode, Encode};
-use bytes::Bytes;
-
-use super::body::{BodyReader, BodyWriter};
-use super::records::{RecordBytes, SMALLEST_RECORD};
-use super::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
 
 const FOUND_RECORD: u8 = 0;
 const FOUND_DIGEST: u8 = 1;
 
-#[derive(Encode, Decode)]
-struct DigestBody {
-    seq: u64,
-    digest: [u8; ID_BYTES],
-}
-
-/// All verdicts have the same fields, so that unknown ones can be skipped.
-#[derive(Encode, Decode)]
-struct VerdictBody {
-    code: u8,
-    /// Current version (stale, conflict), reason (refused), or zero.
-    detail: u64,
-}
-
 /// Smallest size of an encoded verdict.
 const SMALLEST_VERDICT: usize = 2;
 
-impl From<&Verdict> for VerdictBody {
-    fn from(verdict: &Verdict) -> Self {
-        let (code, detail) = match *verdict {
-            Verdict::Stored => (0, 0),
-            Verdict::Unchanged => (1, 0),
-            Verdict::Stale { current } => (2, current),
-            Verdict::Conflict { current } => (3, current),
-            Verdict::Full => (4, 0),
-            Verdict::Refused(error) => (5, to_number(&RECORD_ERRORS, &error).into()),
-            Verdict::NotNear => (7, 0),
-            Verdict::RateLimited => (8, 0),
-            Verdict::StoresNothing => (9, 0),
-            Verdict::Wanted => (10, 0),
-            // A verdict that is newer than this codec. Failed is safe, as it acknowledges nothing.
-            _ => (6, 0),
-        };
-        Self { code, detail }
-    }
+/// Writes a code and a detail: the current version, the reason of a refusal, or zero. All verdicts have both fields, so
+/// that unknown ones can be skipped.
+fn write_verdict(body: &mut BodyWriter, verdict: &Verdict) -> Result<(), EncodeError> {
+    body.value::<(u8, u64)>(&match *verdict {
+        Verdict::Stored => (0, 0),
+        Verdict::Unchanged => (1, 0),
+        Verdict::Stale { current } => (2, current),
+        Verdict::Conflict { current } => (3, current),
+        Verdict::Full => (4, 0),
+        Verdict::Refused(error) => (5, to_number(&RECORD_ERRORS, &error).into()),
+        Verdict::Failed => (6, 0),
+        Verdict::NotNear => (7, 0),
+        Verdict::RateLimited => (8, 0),
+        Verdict::StoresNothing => (9, 0),
+        Verdict::Wanted => (10, 0),
+    })
 }
 
-impl From<VerdictBody> for Verdict {
-    fn from(VerdictBody { code, detail }: VerdictBody) -> Self {
-        match code {
-            0 => Self::Stored,
-            1 => Self::Unchanged,
-            2 => Self::Stale { current: detail },
-            3 => Self::Conflict { current: detail },
-            4 => Self::Full,
-            5 => Self::Refused(from_number(&RECORD_ERRORS, detail)),
-            7 => Self::NotNear,
-            8 => Self::RateLimited,
-            9 => Self::StoresNothing,
-            10 => Self::Wanted,
-            _ => Self::Failed,
-        }
-    }
+fn read_verdict(body: &mut BodyReader<'_>) -> Result<Verdict, DecodeError> {
+    Ok(match body.value::<(u8, u64)>()? {
+        (0, _) => Verdict::Stored,
+        (1, _) => Verdict::Unchanged,
+        (2, current) => Verdict::Stale { current },
+        (3, current) => Verdict::Conflict { current },
+        (4, _) => Verdict::Full,
+        (5, reason) => Verdict::Refused(from_number(&RECORD_ERRORS, reason)),
+        (7, _) => Verdict::NotNear,
+        (8, _) => Verdict::RateLimited,
+        (9, _) => Verdict::StoresNothing,
+        (10, _) => Verdict::Wanted,
+        // Also for the verdicts of later versions: it acknowledges nothing.
+        _ => Verdict::Failed,
+    })
 }
 
 /// Reasons of refused records by number. Unknown ones are encoded and decoded as the first.
@@ -99,8 +79,8 @@ fn to_number<T: PartialEq>(all: &[T], value: &T) -> u8 {
 }
 
 fn from_number<T: Copy>(all: &[T], number: u64) -> T {
-    let place = usize::try_from(number).unwrap_or_default();
-    *all.get(place).unwrap_or(&all[0])
+    let index = usize::try_from(number).unwrap_or_default();
+    *all.get(index).unwrap_or(&all[0])
 }
 
 pub(super) const fn kind<A>(response: &Response<A>) -> u8 {
@@ -120,6 +100,9 @@ pub(super) fn write<A: EncodeAddress>(
     now: UnixTime,
     response: &Response<A>,
 ) -> Result<(), EncodeError> {
+    // A record may have expired since it was read from the store. The recipient would treat it as invalid.
+    let is_live = |record: &Record| record.expiry() > now;
+    let mut writer = RecordWriter::new(now);
     match response {
         Response::Pong { unix, observed } => {
             body.value(&unix.as_secs())?;
@@ -127,27 +110,34 @@ pub(super) fn write<A: EncodeAddress>(
         }
         Response::Nodes { closer, .. } => contacts::write(body, closer),
         Response::Values { found, next, closer } => {
-            write_found(body, now, found)?;
+            let is_expired = |found: &Found| matches!(found, Found::Record(record) if !is_live(record));
+            let found: Vec<_> = found.iter().filter(|found| !is_expired(found)).collect();
+            body.list("records", MAX_RECORDS, &found, |body, found| match found {
+                Found::Record(record) => {
+                    body.value(&FOUND_RECORD)?;
+                    writer.write(body, record)
+                }
+                Found::Digest { seq, digest } => body.value(&(FOUND_DIGEST, *seq, *digest)),
+            })?;
             body.value(&next.map(NodeId::to_bytes))?;
             contacts::write(body, closer)
         }
         Response::Stored { verdicts, closer } => {
-            if verdicts.len() > MAX_RECORDS {
-                return Err(EncodeError::TooManyRecords);
-            }
-            body.count(verdicts.len())?;
-            for verdict in verdicts {
-                body.value(&VerdictBody::from(verdict))?;
-            }
+            body.list("verdicts", MAX_RECORDS, verdicts, write_verdict)?;
             contacts::write(body, closer)
         }
         Response::Compared { differences } => summaries::write_differences(body, differences),
-        Response::Fetched { records } => write_fetched(body, now, records),
+        Response::Fetched { records } => {
+            let records: Vec<_> = records.iter().filter(|record| is_live(record)).collect();
+            body.list("records", MAX_RECORDS, &records, |body, record| {
+                writer.write(body, record)
+            })
+        }
         Response::Rejected(rejection) => body.value(&to_number(&REJECTIONS, rejection)),
     }
 }
 
-/// The peer record in an answer, unless it has expired.
+/// The peer record in a response, unless it has expired.
 pub(super) fn peer_record<A>(now: UnixTime, response: &Response<A>) -> Result<Option<&[u8]>, EncodeError> {
     let Response::Nodes {
         peer_record: Some(peer_record),
@@ -164,9 +154,8 @@ pub(super) fn peer_record<A>(now: UnixTime, response: &Response<A>) -> Result<Op
 
 /// Reads the peer record of the requested id; `None` if it was not requested.
 pub(super) fn read_peer_record(
-    codec: &Codec,
-    now: UnixTime,
-    bytes: Bytes,
+    cx: &Context<'_>,
+    bytes: &[u8],
     asked: &Request,
 ) -> Result<Option<Record>, DecodeError> {
     let Request::FindNode {
@@ -180,62 +169,19 @@ pub(super) fn read_peer_record(
         return Err(DecodeError::TooManyRecordBytes);
     }
     // Signed records contain their expiry.
-    let raw = RawRecord::parse(bytes, now).map_err(DecodeError::Record)?;
+    let raw = RawRecord::parse(cx.frame.slice_ref(bytes), cx.now).map_err(DecodeError::Record)?;
     if raw.kind() != Kind::Mutable {
         return Err(DecodeError::WrongRecordKind);
     }
-    let peer_record = Record::verify(raw, codec.rules(), now).map_err(DecodeError::Record)?;
+    let peer_record = Record::verify(raw, &cx.codec.rules, cx.now).map_err(DecodeError::Record)?;
     match peer_record.key() == target {
         true => Ok(Some(peer_record)),
         false => Err(DecodeError::Record(RecordError::WrongKey)),
     }
 }
 
-fn write_fetched(body: &mut BodyWriter, now: UnixTime, records: &[Record]) -> Result<(), EncodeError> {
-    let alive = |record: &&Record| record.expiry() > now;
-    let count = records.iter().filter(alive).count();
-    if count > MAX_RECORDS {
-        return Err(EncodeError::TooManyRecords);
-    }
-    body.count(count)?;
-    let mut bytes = RecordBytes::default();
-    records
-        .iter()
-        .filter(alive)
-        .try_for_each(|record| bytes.write(body, now, record))
-}
-
-fn write_found(body: &mut BodyWriter, now: UnixTime, found: &[Found]) -> Result<(), EncodeError> {
-    // A record may have expired since it was read from the store. The recipient would treat it as invalid.
-    let alive = |found: &&Found| match found {
-        Found::Record(record) => record.expiry() > now,
-        Found::Digest { .. } => true,
-    };
-    let count = found.iter().filter(alive).count();
-    if count > MAX_RECORDS {
-        return Err(EncodeError::TooManyRecords);
-    }
-    body.count(count)?;
-    let mut bytes = RecordBytes::default();
-    for found in found.iter().filter(alive) {
-        match found {
-            Found::Record(record) => {
-                body.value(&FOUND_RECORD)?;
-                bytes.write(body, now, record)?;
-            }
-            &Found::Digest { seq, digest } => {
-                body.value(&FOUND_DIGEST)?;
-                body.value(&DigestBody { seq, digest })?;
-            }
-        }
-    }
-    Ok(())
-}
-
 pub(super) fn read<A: EncodeAddress>(
-    codec: &Codec,
-    now: UnixTime,
-    frame: &Bytes,
+    cx: &mut Context<'_>,
     kind: u8,
     body: &mut BodyReader<'_>,
     asked: &Request,
@@ -248,34 +194,26 @@ pub(super) fn read<A: EncodeAddress>(
             Ok(Response::Pong { unix, observed })
         }
         (kind::NODES, Request::FindNode { .. }) => {
-            let closer = contacts::read(codec, body)?;
+            let closer = contacts::read(cx.codec, body)?;
             let peer_record = None; // An extension, read when the body ends.
             Ok(Response::Nodes { closer, peer_record })
         }
-        (kind::VALUES, Request::FindValue(asked)) => read_values(codec, now, frame, body, asked),
-        (kind::STORED, Request::Store { .. } | Request::Offer { .. }) => {
-            let asked = match asked {
-                Request::Store { entries } => entries.len(),
-                Request::Offer { entries } => entries.len(),
-                _ => 0,
-            };
-            let count = body.count("verdicts", MAX_RECORDS, SMALLEST_VERDICT)?;
-            if count != asked {
-                return Err(DecodeError::WrongVerdicts);
-            }
-            let mut verdicts = Vec::with_capacity(count);
-            for _ in 0..count {
-                verdicts.push(body.value::<VerdictBody>()?.into());
-            }
-            let closer = contacts::read(codec, body)?;
-            Ok(Response::Stored { verdicts, closer })
-        }
+        (kind::VALUES, Request::FindValue(asked)) => read_values(cx, body, asked),
+        (kind::STORED, Request::Store { entries }) => read_stored(cx, body, entries.len()),
+        (kind::STORED, Request::Offer { entries }) => read_stored(cx, body, entries.len()),
         (kind::COMPARED, Request::Compare { parts }) => {
             let differences = summaries::read_differences(body, parts.len())?;
             Ok(Response::Compared { differences })
         }
         (kind::FETCHED, Request::Fetch { segment, marks }) => {
-            let records = read_fetched(codec, now, frame, body, (*segment, marks))?;
+            let count = body.count("records", marks.len().min(MAX_RECORDS), SMALLEST_RECORD)?;
+            // Records that do not verify, for example because clocks differ, are skipped.
+            let verified = body
+                .elements(count, |body| cx.read_record(body))?
+                .into_iter()
+                .flatten();
+            let is_requested = |record: &Record| segment.contains(record) && marks.contains(&record.mark());
+            let records = verified.filter(is_requested).collect();
             Ok(Response::Fetched { records })
         }
         (kind::REJECTED, _) => {
@@ -287,69 +225,52 @@ pub(super) fn read<A: EncodeAddress>(
     }
 }
 
-/// Reads the requested records. A record that does not verify, for example because clocks differ, is skipped.
-fn read_fetched(
-    codec: &Codec,
-    now: UnixTime,
-    frame: &Bytes,
+fn read_stored<A: EncodeAddress>(
+    cx: &Context<'_>,
     body: &mut BodyReader<'_>,
-    (segment, marks): (Segment, &[u128]),
-) -> Result<Vec<Record>, DecodeError> {
-    let count = body.count("records", marks.len().min(MAX_RECORDS), SMALLEST_RECORD)?;
-    let mut records = Vec::with_capacity(count);
-    let mut bytes = RecordBytes::default();
-    for _ in 0..count {
-        if let Ok(record) = bytes.read(codec, now, frame, body)?
-            && segment.contains(&record)
-            && marks.contains(&record.as_raw().mark())
-        {
-            records.push(record);
-        }
+    entries: usize,
+) -> Result<Response<A>, DecodeError> {
+    if body.count("verdicts", MAX_RECORDS, SMALLEST_VERDICT)? != entries {
+        return Err(DecodeError::WrongVerdicts);
     }
-    Ok(records)
+    let verdicts = body.elements(entries, read_verdict)?;
+    let closer = contacts::read(cx.codec, body)?;
+    Ok(Response::Stored { verdicts, closer })
 }
 
 fn read_values<A: EncodeAddress>(
-    codec: &Codec,
-    now: UnixTime,
-    frame: &Bytes,
+    cx: &mut Context<'_>,
     body: &mut BodyReader<'_>,
     asked: &FindValue,
 ) -> Result<Response<A>, DecodeError> {
-    let most = match asked.kind {
+    let max = match asked.kind {
         Kind::Provider => MAX_RECORDS,
         Kind::Immutable | Kind::Mutable => 1,
     };
-    let count = body.count("records", most, 1 + SMALLEST_RECORD)?;
-    let mut found = Vec::with_capacity(count);
-    let mut bytes = RecordBytes::default();
+    let count = body.count("records", max, 1 + SMALLEST_RECORD)?;
     let mut last = None;
-    for _ in 0..count {
-        found.push(match (body.value::<u8>()?, asked.want) {
-            (FOUND_RECORD, Want::Record) => {
-                let record = bytes
-                    .read(codec, now, frame, body)?
-                    .map_err(DecodeError::Record)?;
-                check_asked(&record, asked)?;
-                if record.kind() == Kind::Provider {
-                    let turn = asked.page_position(record.slot().provider);
-                    if last.replace(turn).is_some_and(|last| turn <= last) {
-                        return Err(DecodeError::WrongPage);
-                    }
+    let found = body.elements(count, |body| match (body.value::<u8>()?, asked.want) {
+        (FOUND_RECORD, Want::Record) => {
+            let record = cx.read_record(body)?.map_err(DecodeError::Record)?;
+            check_asked(&record, asked)?;
+            if record.kind() == Kind::Provider {
+                let position = asked.page_position(record.slot().provider);
+                if last.replace(position).is_some_and(|last| position <= last) {
+                    return Err(DecodeError::WrongPage);
                 }
-                Found::Record(record)
             }
-            (FOUND_DIGEST, Want::Digest) => {
-                let DigestBody { seq, digest } = body.value()?;
-                if seq < asked.min_seq && asked.kind == Kind::Mutable {
-                    return Err(DecodeError::OldVersion);
-                }
-                Found::Digest { seq, digest }
+            Ok(Found::Record(record))
+        }
+        (FOUND_DIGEST, Want::Digest) => {
+            let (seq, digest) = body.value()?;
+            if seq < asked.min_seq && asked.kind == Kind::Mutable {
+                return Err(DecodeError::OldVersion);
             }
-            (FOUND_RECORD | FOUND_DIGEST, _) => return Err(DecodeError::WrongForm),
-            _ => return Err(DecodeError::UnknownValue("form of record")),
-        });
-    }
+            Ok(Found::Digest { seq, digest })
+        }
+        (FOUND_RECORD | FOUND_DIGEST, _) => Err(DecodeError::WrongForm),
+        _ => Err(DecodeError::UnknownValue("form of record")),
+    })?;
     let next = body.value::<Option<[u8; ID_BYTES]>>()?.map(NodeId::from_bytes);
     // The next page must not pass the point at which paging began.
     if let Some(next) = next
@@ -357,7 +278,7 @@ fn read_values<A: EncodeAddress>(
     {
         return Err(DecodeError::WrongPage);
     }
-    let closer = contacts::read(codec, body)?;
+    let closer = contacts::read(cx.codec, body)?;
     Ok(Response::Values { found, next, closer })
 }
 

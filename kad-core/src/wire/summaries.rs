@@ -12,39 +12,23 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use crate::record::MARK_BYTES;
-use crate::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
-use crate::{Difference, Fingerprint, MAX_RECORDS, Prefix, ReplicaClass, Segment};
-use bincode::{Decode, Encode};
-
 use super::body::{BodyReader, BodyWriter};
 use super::{DecodeError, EncodeError};
+use crate::record::MARK_BYTES;
+use crate::summary::{MAX_COMPARED, MAX_LISTED, MAX_MARKS, MAX_PREFIX_BITS, PARTS};
+use crate::{Difference, Fingerprint, Prefix, ReplicaClass, Segment};
 
 const SAME: u8 = 0;
 const IN_PARTS: u8 = 1;
 const LISTED: u8 = 2;
 
 /// Smallest size of an encoded part: three bytes of segment, and a fingerprint of no records.
-const SMALLEST_PART: usize = 3 + 1;
-
-/// Size of the hash of a fingerprint.
-const HASH: usize = 32;
-
-#[derive(Encode, Decode)]
-struct SegmentBody {
-    bits: u64,
-    length: u8,
-    replicas: u8,
-}
+pub(super) const SMALLEST_PART: usize = 3 + 1;
 
 pub(super) fn write_segment(body: &mut BodyWriter, segment: Segment) -> Result<(), EncodeError> {
     let Segment { replicas, prefix } = segment;
-    let length = prefix.len();
-    body.value(&SegmentBody {
-        bits: prefix.bits().checked_shr(unused_bits(length)).unwrap_or_default(),
-        length,
-        replicas: replicas as u8,
-    })
+    let bits = prefix.bits().checked_shr(unused_bits(prefix.len()));
+    body.value(&(bits.unwrap_or_default(), prefix.len(), replicas as u8))
 }
 
 const fn unused_bits(length: u8) -> u32 {
@@ -53,11 +37,7 @@ const fn unused_bits(length: u8) -> u32 {
 
 /// Each prefix has one valid encoding: no bits are set beyond its length.
 pub(super) fn read_segment(body: &mut BodyReader<'_>) -> Result<Segment, DecodeError> {
-    let SegmentBody {
-        bits,
-        length,
-        replicas,
-    } = body.value()?;
+    let (bits, length, replicas): (u64, u8, u8) = body.value()?;
     if length > MAX_PREFIX_BITS || bits.checked_shr(length.into()).is_some_and(|beyond| beyond > 0) {
         return Err(DecodeError::BadPrefix);
     }
@@ -79,7 +59,7 @@ fn write_fingerprint(body: &mut BodyWriter, fingerprint: Fingerprint) -> Result<
 }
 
 fn read_fingerprint(body: &mut BodyReader<'_>) -> Result<Fingerprint, DecodeError> {
-    let (count, mut hash) = (body.value()?, [0; HASH]);
+    let (count, mut hash) = (body.value()?, [0; 32]);
     match count {
         0 => {}
         1 => hash[..MARK_BYTES].copy_from_slice(&body.value::<[u8; MARK_BYTES]>()?),
@@ -88,41 +68,13 @@ fn read_fingerprint(body: &mut BodyReader<'_>) -> Result<Fingerprint, DecodeErro
     Ok(Fingerprint { count, hash })
 }
 
-pub(super) fn write_parts(
-    body: &mut BodyWriter,
-    parts: &[(Segment, Fingerprint)],
-) -> Result<(), EncodeError> {
-    if parts.len() > MAX_COMPARED {
-        return Err(EncodeError::TooManyParts);
-    }
-    body.count(parts.len())?;
-    for &(segment, fingerprint) in parts {
-        write_segment(body, segment)?;
-        write_fingerprint(body, fingerprint)?;
-    }
-    Ok(())
+pub(super) fn write_part(body: &mut BodyWriter, part: &(Segment, Fingerprint)) -> Result<(), EncodeError> {
+    write_segment(body, part.0)?;
+    write_fingerprint(body, part.1)
 }
 
-pub(super) fn read_parts(body: &mut BodyReader<'_>) -> Result<Vec<(Segment, Fingerprint)>, DecodeError> {
-    let count = body.count("parts", MAX_COMPARED, SMALLEST_PART)?;
-    let mut parts = Vec::with_capacity(count);
-    for _ in 0..count {
-        parts.push((read_segment(body)?, read_fingerprint(body)?));
-    }
-    Ok(parts)
-}
-
-/// Writes requested marks.
-pub(super) fn write_marks(body: &mut BodyWriter, marks: &[u128]) -> Result<(), EncodeError> {
-    if marks.len() > MAX_RECORDS {
-        return Err(EncodeError::TooManyRecords);
-    }
-    write_list(body, marks)
-}
-
-/// Reads requested marks.
-pub(super) fn read_marks(body: &mut BodyReader<'_>) -> Result<Vec<u128>, DecodeError> {
-    read_list(body, MAX_RECORDS)
+pub(super) fn read_part(body: &mut BodyReader<'_>) -> Result<(Segment, Fingerprint), DecodeError> {
+    Ok((read_segment(body)?, read_fingerprint(body)?))
 }
 
 /// Writes the mark at the start of these bytes.
@@ -130,83 +82,62 @@ fn write_mark(body: &mut BodyWriter, bytes: &[u8]) -> Result<(), EncodeError> {
     bytes[..MARK_BYTES].iter().try_for_each(|byte| body.value(byte))
 }
 
-fn write_list(body: &mut BodyWriter, marks: &[u128]) -> Result<(), EncodeError> {
-    body.count(marks.len())?;
-    marks
-        .iter()
-        .try_for_each(|mark| write_mark(body, &mark.to_be_bytes()))
+pub(super) fn write_marks(body: &mut BodyWriter, max: usize, marks: &[u128]) -> Result<(), EncodeError> {
+    body.list("marks", max, marks, |body, mark| {
+        write_mark(body, &mark.to_be_bytes())
+    })
 }
 
-fn read_list(body: &mut BodyReader<'_>, most: usize) -> Result<Vec<u128>, DecodeError> {
-    let count = body.count("marks", most, MARK_BYTES)?;
-    let mut marks = Vec::with_capacity(count);
-    for _ in 0..count {
+pub(super) fn read_marks(body: &mut BodyReader<'_>, max: usize) -> Result<Vec<u128>, DecodeError> {
+    let count = body.count("marks", max, MARK_BYTES)?;
+    body.elements(count, |body| {
         let mut mark = [0; 16];
         mark[..MARK_BYTES].copy_from_slice(&body.value::<[u8; MARK_BYTES]>()?);
-        marks.push(u128::from_be_bytes(mark));
-    }
-    Ok(marks)
+        Ok(u128::from_be_bytes(mark))
+    })
 }
 
-pub(super) fn write_differences(
-    body: &mut BodyWriter,
-    differences: &[Difference],
-) -> Result<(), EncodeError> {
-    if differences.len() > MAX_COMPARED {
-        return Err(EncodeError::TooManyParts);
-    }
-    body.count(differences.len())?;
-    let mut listed = 0;
-    for difference in differences {
-        match difference {
-            Difference::Same => body.value(&SAME)?,
-            Difference::Parts(fingerprints) => {
-                body.value(&IN_PARTS)?;
-                for &fingerprint in fingerprints.iter() {
-                    write_fingerprint(body, fingerprint)?;
-                }
-            }
-            Difference::Listed(marks) => {
-                listed += marks.len();
-                if marks.len() > MAX_LISTED || listed > MAX_MARKS {
-                    return Err(EncodeError::TooManyMarks);
-                }
-                body.value(&LISTED)?;
-                write_list(body, marks)?;
-            }
+pub(super) fn write_differences(body: &mut BodyWriter, list: &[Difference]) -> Result<(), EncodeError> {
+    let mut remaining = MAX_MARKS;
+    let write = |body: &mut BodyWriter, difference: &Difference| match difference {
+        Difference::Same => body.value(&SAME),
+        Difference::Parts(parts) => {
+            body.value(&IN_PARTS)?;
+            parts.iter().try_for_each(|&part| write_fingerprint(body, part))
         }
-    }
-    Ok(())
+        Difference::Listed(marks) => {
+            body.value(&LISTED)?;
+            write_marks(body, MAX_LISTED.min(remaining), marks)?;
+            remaining -= marks.len();
+            Ok(())
+        }
+    };
+    body.list("differences", MAX_COMPARED, list, write)
 }
 
 /// Reads one difference for each requested part.
 pub(super) fn read_differences(
     body: &mut BodyReader<'_>,
-    asked: usize,
+    parts: usize,
 ) -> Result<Vec<Difference>, DecodeError> {
-    let count = body.count("differences", MAX_COMPARED, 1)?;
-    if count != asked {
+    if body.count("differences", MAX_COMPARED, 1)? != parts {
         return Err(DecodeError::WrongDifferences);
     }
     let mut remaining = MAX_MARKS;
-    let mut differences = Vec::with_capacity(count);
-    for _ in 0..count {
-        differences.push(match body.value::<u8>()? {
-            SAME => Difference::Same,
-            IN_PARTS => {
-                let mut fingerprints = [Fingerprint::default(); PARTS];
-                for fingerprint in &mut fingerprints {
-                    *fingerprint = read_fingerprint(body)?;
-                }
-                Difference::Parts(Box::new(fingerprints))
+    body.elements(parts, |body| match body.value::<u8>()? {
+        SAME => Ok(Difference::Same),
+        IN_PARTS => {
+            let mut fingerprints = [Fingerprint::default(); PARTS];
+            for fingerprint in &mut fingerprints {
+                *fingerprint = read_fingerprint(body)?;
             }
-            LISTED => {
-                let marks = read_list(body, MAX_LISTED.min(remaining))?;
-                remaining -= marks.len();
-                Difference::Listed(marks)
-            }
-            _ => return Err(DecodeError::UnknownValue("form of difference")),
-        });
-    }
-    Ok(differences)
+            Ok(Difference::Parts(Box::new(fingerprints)))
+        }
+        LISTED => {
+            let marks = read_marks(body, MAX_LISTED.min(remaining))?;
+            remaining -= marks.len();
+            Ok(Difference::Listed(marks))
+        }
+        _ => Err(DecodeError::UnknownValue("form of difference")),
+    })
 }

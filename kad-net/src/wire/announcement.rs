@@ -22,7 +22,7 @@ const NO_SOCKETS: u8 = 0;
 /// Payload of a provider record with the address of the provider.
 ///
 /// # Errors
-/// [`EncodeError::TooManySockets`].
+/// [`EncodeError::TooManyElements`].
 pub fn announce<A: EncodeAddress>(address: &A, payload: &[u8]) -> Result<Vec<u8>, EncodeError> {
     let mut part = BodyWriter::part();
     address.encode(&mut part)?;

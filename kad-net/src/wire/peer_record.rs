@@ -65,7 +65,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
     /// Encodes the value of the record. Candidates and relays beyond the limits are dropped.
     ///
     /// # Errors
-    /// [`EncodeError::TooManySockets`] if the address of a relay has more sockets than the protocol allows.
+    /// [`EncodeError::TooManyElements`] if the address of a relay has more sockets than the protocol allows.
     pub fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         let mut part = BodyWriter::part();
         part.value(MARKER)?;

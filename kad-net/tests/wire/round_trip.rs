@@ -84,7 +84,7 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
             closer,
             peer_record: None
         }),
-        EncodeError::TooManyContacts
+        EncodeError::TooManyElements("contacts")
     );
     let mut closer = widest_contacts(1);
     closer[0].address.0.push("8.8.8.8:4000".parse().unwrap());
@@ -93,13 +93,13 @@ fn what_is_beyond_the_bounds_of_the_core_is_not_encoded() {
             closer,
             peer_record: None
         }),
-        EncodeError::TooManySockets
+        EncodeError::TooManyElements("sockets")
     );
     let verdicts = vec![Verdict::Stored; MAX_RECORDS + 1];
     let closer = Vec::new();
     assert_eq!(
         encode(&Response::Stored { verdicts, closer }),
-        EncodeError::TooManyRecords
+        EncodeError::TooManyElements("verdicts")
     );
 
     let store = |entries| codec().encode_request(NOW, false, &Request::Store { entries });

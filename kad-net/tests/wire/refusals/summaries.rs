@@ -42,7 +42,7 @@ fn a_prefix_has_one_form_and_every_part_its_difference() {
     };
     assert_eq!(
         codec().encode_request(NOW, false, &too_many),
-        Err(EncodeError::TooManyParts)
+        Err(EncodeError::TooManyElements("parts"))
     );
 }
 
