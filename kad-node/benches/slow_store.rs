@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures::future;
 use kad_core::Key;
 use kad_node::{Node, PutOptions, RoleChoice, WireAddress as _};
-use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
+use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
 
 const GETS: usize = 40;
 const PINGS: usize = 200;
@@ -30,15 +30,9 @@ impl Backend for Slow {
         self.0.get(table, keys)
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         std::thread::sleep(READ);
-        self.0.range(table, range, order, limit)
+        self.0.range(table, range, limit)
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kad_net::WireAddress as _;
 use kad_node::{Node, PutOptions};
 use kad_store::conformance::{self, Durability};
-use kad_store::{Backend, Change, Order, StoreError, Table};
+use kad_store::{Backend, Change, Pair, StoreError, Table};
 use rusqlite::{Connection, OptionalExtension as _, TransactionBehavior, params};
 
 /// Records in an SQLite file.
@@ -75,20 +75,10 @@ impl Backend for SqliteBackend {
         })
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let direction = match order {
-            Order::Ascending => "ASC",
-            Order::Descending => "DESC",
-        };
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         self.run(|connection| {
             let sql = format!(
-                "SELECT key, value FROM {} WHERE key >= ? AND key < ? ORDER BY key {direction} LIMIT ?",
+                "SELECT key, value FROM {} WHERE key >= ? AND key < ? ORDER BY key LIMIT ?",
                 table.name()
             );
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);

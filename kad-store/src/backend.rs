@@ -25,19 +25,13 @@ pub trait Backend: Send + Sync + 'static {
     /// separately, so that one damaged value does not hide the others.
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError>;
 
-    /// Returns the first `limit` keys and values, in the given order, from `range.start` (included) to `range.end`
+    /// Returns the first `limit` keys and values, in ascending order, from `range.start` (included) to `range.end`
     /// (excluded). Keys are compared byte by byte, like slices in Rust and blobs in SQL. The start is never after the
     /// end.
     ///
     /// # Errors
     /// As for [`get`](Self::get).
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError>;
 
     /// Applies the changes, and returns once they are durable. No key occurs twice in a table.
     ///
@@ -80,14 +74,8 @@ impl Table {
     }
 }
 
-/// The order of the keys of a range.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
-    /// Smallest key first.
-    Ascending,
-    /// Greatest key first.
-    Descending,
-}
+/// A key and its value.
+pub type Pair = (Bytes, Bytes);
 
 /// A value to write or to remove.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,14 +96,8 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
         (**self).get(table, keys)
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        (**self).range(table, range, order, limit)
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+        (**self).range(table, range, limit)
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
@@ -143,9 +125,8 @@ pub trait AsyncBackend: Send + Sync + 'static {
         &self,
         table: Table,
         range: Range<&[u8]>,
-        order: Order,
         limit: usize,
-    ) -> impl Future<Output = Result<Vec<(Bytes, Bytes)>, StoreError>> + Send;
+    ) -> impl Future<Output = Result<Vec<Pair>, StoreError>> + Send;
 
     /// As [`Backend::commit`].
     ///
@@ -183,15 +164,8 @@ impl<B: AsyncBackend> Backend for Blocking<B> {
         self.runtime.block_on(self.backend.get(table, keys))
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.runtime
-            .block_on(self.backend.range(table, range, order, limit))
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
+        self.runtime.block_on(self.backend.range(table, range, limit))
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {

@@ -20,7 +20,7 @@ use std::thread;
 use bytes::Bytes;
 
 use crate::backend::SLOT;
-use crate::{Backend, Change, Order, Table};
+use crate::{Backend, Change, Table};
 
 /// Whether a database survives its backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,105 +40,67 @@ pub enum Durability {
 /// # Panics
 /// If the backend breaks a rule or returns an error. The message has the rule.
 pub fn run<B: Backend>(durability: Durability, mut open: impl FnMut(&str) -> B) -> Vec<&'static str> {
+    let mut open = |name| Tested(Box::new(open(name)));
     let mut tested = Vec::new();
-    for (name, rule, test) in rules::<B>() {
-        if name.starts_with("reopened") && durability == Durability::InMemory {
-            continue;
-        }
-        test(&mut || open(name));
+    for (name, test, rule) in RULES {
+        test(&open(name));
         tested.push(rule);
+    }
+    if durability == Durability::Persistent {
+        reopened(|| open("reopened"));
+        reopened_often(|| open("reopened_often"));
+        tested.extend(["commits survive a crash", "a commit is complete after a crash"]);
     }
     tested
 }
 
-/// Opens the database of a rule, also repeatedly.
-type Open<'a, B> = &'a mut dyn FnMut() -> B;
+/// The name of a database, the test that runs on it, and the rule that this tests.
+type Rule = (&'static str, fn(&Tested), &'static str);
 
-type Rule<B> = (&'static str, &'static str, fn(Open<'_, B>));
+const RULES: [Rule; 8] = [
+    ("values", values, "get returns the latest values, in order"),
+    ("tables", tables, "the tables do not share their keys"),
+    ("order", order, "a range is in the order of its bytes"),
+    ("bounds", bounds, "a range includes its start, not its end"),
+    ("limits", limits, "a range is no longer than its limit"),
+    ("sizes", sizes, "values of up to a megabyte stay unchanged"),
+    ("many", many, "commits of 10,000 and gets of 2,000 keys work"),
+    ("threads", threads, "concurrent readers see whole values"),
+];
 
-fn rules<B: Backend>() -> [Rule<B>; 10] {
-    [
-        (
-            "values",
-            "get returns the latest values, in the order of the keys",
-            values,
-        ),
-        ("tables", "the tables do not share their keys", tables),
-        (
-            "order",
-            "a range is in the order of its bytes, in both directions",
-            order,
-        ),
-        (
-            "bounds",
-            "a range includes its start and excludes its end",
-            bounds,
-        ),
-        (
-            "limits",
-            "a range returns at most as many pairs as its limit",
-            limits,
-        ),
-        (
-            "sizes",
-            "values of up to a megabyte are returned unchanged",
-            sizes,
-        ),
-        (
-            "many",
-            "a commit of 10,000 changes and a get of 2,000 keys work",
-            many,
-        ),
-        (
-            "threads",
-            "readers on other threads see whole values while commits are made",
-            threads,
-        ),
-        ("reopened", "commits survive a crash", reopened),
-        (
-            "reopened_often",
-            "a commit is complete after a crash",
-            reopened_often,
-        ),
-    ]
-}
-
-/// Panics with the rule unless both are the same.
+/// Panics with the rule unless the backend returned what was expected.
 #[track_caller]
-fn same<T: PartialEq + Debug>(found: T, right: T, rule: &str) {
-    assert!(
-        found == right,
-        "the backend breaks a rule: {rule}\n  found {found:?}\n  right {right:?}"
-    );
+fn check<T: PartialEq<U> + Debug, U: Debug>(found: T, expected: U, rule: &str) {
+    assert_eq!(found, expected, "the backend breaks a rule: {rule}");
 }
 
 /// A backend whose errors are panics.
-struct Tested<B>(B);
+struct Tested(Box<dyn Backend>);
 
-impl<B: Backend> Tested<B> {
+impl Tested {
     #[track_caller]
     fn get(&self, table: Table, keys: &[&[u8]]) -> Vec<Option<Bytes>> {
-        self.0.get(table, keys).expect("get answered an error")
+        self.0.get(table, keys).expect("get returned an error")
     }
 
     /// The keys of a range.
     #[track_caller]
-    fn range(&self, (start, end): (&[u8], &[u8]), order: Order, limit: usize) -> Vec<Bytes> {
-        let pairs = self.0.range(Table::ByDue, start..end, order, limit);
-        let pairs = pairs.expect("range answered an error");
+    fn range(&self, start: &[u8], end: &[u8], limit: usize) -> Vec<Bytes> {
+        let pairs = self.0.range(Table::ByDue, start..end, limit);
+        let pairs = pairs.expect("range returned an error");
         pairs.into_iter().map(|(key, _)| key).collect()
     }
 
     #[track_caller]
     fn commit(&self, changes: &[Change]) {
-        self.0.commit(changes).expect("commit answered an error");
+        self.0.commit(changes).expect("commit returned an error");
     }
 
-    /// Commits keys without values.
+    /// Commits keys with empty values.
     #[track_caller]
-    fn insert(&self, keys: &[&[u8]]) {
-        let changes: Vec<Change> = keys.iter().map(|key| set(Table::ByDue, key, b"")).collect();
-        self.commit(&changes);
+    fn insert(&self, keys: &[impl AsRef<[u8]>]) {
+        let changes = keys.iter().map(|key| set(Table::ByDue, key.as_ref(), b""));
+        self.commit(&changes.collect::<Vec<_>>());
     }
 }
 
@@ -165,163 +127,93 @@ fn key(number: u64) -> [u8; SLOT] {
     key
 }
 
-fn values<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
+fn some(value: &[u8]) -> Option<Bytes> {
+    Some(Bytes::copy_from_slice(value))
+}
+
+fn values(backend: &Tested) {
     let table = Table::Entries;
-    same(
-        backend.get(table, &[b"a"]),
-        vec![None],
-        "an empty table has no values",
-    );
-    backend.commit(&[
+    check(backend.get(table, &[b"a"]), [None], "a new table is empty");
+
+    let changes = [
         set(table, b"a", b"1"),
         set(table, b"b", b"2"),
         set(table, b"c", b""),
-    ]);
-    let get = |keys: &[&[u8]]| -> Vec<Option<String>> {
-        let text = |value: Bytes| String::from_utf8_lossy(&value).into_owned();
-        let values = backend.get(table, keys).into_iter();
-        values.map(|value| value.map(text)).collect()
-    };
-    let some = |value: &str| Some(value.to_owned());
-    same(
-        get(&[b"c", b"x", b"a", b"c"]),
-        vec![some(""), None, some("1"), some("")],
-        "get returns values in the order of the keys, and None for a missing key",
-    );
+    ];
+    backend.commit(&changes);
+    let found = backend.get(table, &[b"c", b"x", b"a", b"c"]);
+    let rule = "get returns values in the order of the keys, and None for a missing key";
+    check(found, [some(b""), None, some(b"1"), some(b"")], rule);
+
     backend.commit(&[set(table, b"a", b"3"), remove(table, b"b"), remove(table, b"x")]);
-    same(
-        get(&[b"a", b"b", b"c"]),
-        vec![some("3"), None, some("")],
-        "a commit replaces and removes only the values that it names",
-    );
+    let found = backend.get(table, &[b"a", b"b", b"c"]);
+    let rule = "a commit replaces and removes only the values that it names";
+    check(found, [some(b"3"), None, some(b"")], rule);
 }
 
-fn tables<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
-    let all = Table::ALL.map(|table| set(table, b"key", table.name().as_bytes()));
-    backend.commit(&all);
+fn tables(backend: &Tested) {
+    backend.commit(&Table::ALL.map(|table| set(table, b"key", table.name().as_bytes())));
     backend.commit(&[remove(Table::Bodies, b"key")]);
     for table in Table::ALL {
-        let right = (table != Table::Bodies).then(|| Bytes::from_static(table.name().as_bytes()));
-        same(
-            backend.get(table, &[b"key"]),
-            vec![right],
-            "a key has a value in each table",
-        );
+        let expected = some(table.name().as_bytes()).filter(|_| table != Table::Bodies);
+        let found = backend.get(table, &[b"key"]);
+        check(found, [expected], "a key has a value in each table");
     }
 }
 
-fn order<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
+fn order(backend: &Tested) {
     // Ascending: a prefix comes before longer keys, and bytes are unsigned.
     let keys: [&[u8]; 8] = [b"\0", b"\0\0", b"\0\xff", b"A", b"a", b"a\0", b"\x7f", b"\x80\0"];
-    let mixed = [5, 2, 7, 0, 3, 6, 1, 4].map(|place| keys[place]);
-    backend.insert(&mixed);
-    let all = (&b""[..], &b"\xff"[..]);
-    let mut right: Vec<Bytes> = keys.into_iter().map(Bytes::copy_from_slice).collect();
-    same(
-        backend.range(all, Order::Ascending, 100),
-        right.clone(),
-        "keys ascend byte by byte",
-    );
-    right.reverse();
-    same(
-        backend.range(all, Order::Descending, 100),
-        right,
-        "keys descend byte by byte",
-    );
+    backend.insert(&[5, 2, 7, 0, 3, 6, 1, 4].map(|index| keys[index]));
+    check(backend.range(b"", b"\xff", 100), keys, "keys ascend byte by byte");
 }
 
-fn bounds<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
-    backend.insert(&[b"b", b"c", b"d"]);
-    /// Start, end, and the keys between them.
-    type Case<'a> = (&'a [u8], &'a [u8], &'a [&'a [u8]]);
-    let cases: [Case<'_>; 6] = [
-        (b"b", b"d", &[b"b", b"c"]),
-        (b"a", b"c\0", &[b"b", b"c"]),
-        (b"b\0", b"z", &[b"c", b"d"]),
-        (b"c", b"c", &[]),
-        (b"x", b"z", &[]),
-        (b"", b"b", &[]),
-    ];
-    for (start, end, right) in cases {
-        for order in [Order::Ascending, Order::Descending] {
-            let mut found = backend.range((start, end), order, 100);
-            found.sort_unstable();
-            same(
-                found,
-                right.iter().copied().map(Bytes::copy_from_slice).collect(),
-                "a range includes its start and excludes its end",
-            );
-        }
+fn bounds(backend: &Tested) {
+    backend.insert(&["b", "c", "d"]);
+    for (start, end, expected) in [
+        ("b", "d", &["b", "c"][..]),
+        ("a", "c\0", &["b", "c"]),
+        ("b\0", "z", &["c", "d"]),
+        ("c", "c", &[]),
+        ("x", "z", &[]),
+        ("", "b", &[]),
+    ] {
+        let found = backend.range(start.as_bytes(), end.as_bytes(), 100);
+        check(found, expected, "a range includes its start and excludes its end");
     }
 }
 
-fn limits<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
-    let keys: Vec<_> = (0..50).map(key).collect();
-    backend.insert(&keys.iter().map(|key| &key[..]).collect::<Vec<_>>());
-    let numbers = |order, limit| -> Vec<u8> {
-        let found = backend.range((&key(10), &key(20)), order, limit);
+fn limits(backend: &Tested) {
+    backend.insert(&(0..50).map(key).collect::<Vec<_>>());
+    let numbers = |limit| -> Vec<u8> {
+        let found = backend.range(&key(10), &key(20), limit);
         found.iter().map(|key| key[7]).collect()
     };
-    same(
-        numbers(Order::Ascending, 3),
-        vec![10, 11, 12],
-        "an ascending range returns the first keys",
-    );
-    same(
-        numbers(Order::Descending, 3),
-        vec![19, 18, 17],
-        "a descending range returns the last keys",
-    );
-    same(
-        numbers(Order::Ascending, 1000).len(),
-        10,
-        "a range shorter than its limit is returned whole",
-    );
+    check(numbers(3), [10, 11, 12], "a range returns the first keys");
+    check(numbers(1000).len(), 10, "a range within its limit is complete");
 }
 
-fn sizes<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
+fn sizes(backend: &Tested) {
     for size in [0, 1, 45, 4095, 4096, 65_724, 1_000_000] {
-        let value: Vec<u8> = (0..size).map(|place| (place % 251) as u8).collect();
-        backend.commit(&[set(Table::Bodies, &key(size as u64), &value)]);
-        let found = backend.get(Table::Bodies, &[&key(size as u64)]).pop().flatten();
-        same(
-            found.as_deref() == Some(&value[..]),
-            true,
-            "a value is returned as it was written",
-        );
+        let value: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
+        backend.commit(&[set(Table::Bodies, &key(size), &value)]);
+        let is_intact = backend.get(Table::Bodies, &[&key(size)]) == [some(&value)];
+        check(is_intact, true, "a value is returned as it was written");
     }
 }
 
-fn many<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
-    let changes: Vec<Change> = (0..10_000)
-        .map(|number| set(Table::Entries, &key(number), &number.to_be_bytes()))
-        .collect();
-    backend.commit(&changes);
-    let keys: Vec<_> = (0..2000).map(|number| key(number * 7 % 10_001)).collect();
-    let found = backend.get(
-        Table::Entries,
-        &keys.iter().map(|key| &key[..]).collect::<Vec<_>>(),
-    );
-    let right =
-        (0..2000).map(|number| Some(Bytes::copy_from_slice(&(number * 7 % 10_001_u64).to_be_bytes())));
-    same(
-        found,
-        right
-            .map(|value| value.filter(|value| value[..] != 10_000_u64.to_be_bytes()))
-            .collect(),
-        "many keys have their values",
-    );
+fn many(backend: &Tested) {
+    let changes = (0..10_000).map(|number| set(Table::Entries, &key(number), &number.to_be_bytes()));
+    backend.commit(&changes.collect::<Vec<_>>());
+    let numbers = (0..2000).map(|number| number * 7 % 10_001);
+    let keys: Vec<_> = numbers.clone().map(key).collect();
+    let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
+    let expected: Vec<_> = numbers.map(|number| some(&number.to_be_bytes())).collect();
+    let found = backend.get(Table::Entries, &keys);
+    check(found, expected, "many keys have their values");
 }
 
-fn threads<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
+fn threads(backend: &Tested) {
     let value = |number: u8| vec![number; 5000];
     let commit = |number| {
         backend.commit(&[
@@ -330,82 +222,58 @@ fn threads<B: Backend>(open: Open<'_, B>) {
         ]);
     };
     commit(0);
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let read = || {
         let mut latest = 0;
-        while !is_over.load(Ordering::Relaxed) {
+        while !is_done.load(Ordering::Relaxed) {
             let found = backend.get(Table::Bodies, &[&key(0)]).pop().flatten();
             let found = found.expect("the backend breaks a rule: readers find a value while it is replaced");
-            same(found[..] == value(found[0]), true, "a value is read as a whole");
-            same(
-                found[0] >= latest,
-                true,
-                "a reader never sees an earlier commit than before",
-            );
+            check(found[..] == value(found[0]), true, "a value is read as a whole");
+            check(found[0] >= latest, true, "readers see commits in order");
             latest = found[0];
-            let keys = backend.range((&key(0), &key(u64::MAX)), Order::Ascending, 1000);
-            same(
-                keys.len() > usize::from(latest),
-                true,
-                "a range contains all earlier commits",
-            );
+            let keys = backend.range(&key(0), &key(u64::MAX), 1000).len();
+            check(keys > latest.into(), true, "a range has all earlier commits");
         }
     };
     thread::scope(|scope| {
         let readers = [0; 4].map(|_| scope.spawn(read));
         for number in 1..100 {
             commit(number);
-            same(
-                backend.get(Table::Bodies, &[&key(0)]),
-                vec![Some(value(number).into())],
-                "a commit can be read as soon as it returns",
-            );
+            let found = backend.get(Table::Bodies, &[&key(0)]);
+            check(found, [some(&value(number))], "a commit can be read at once");
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         for reader in readers {
             reader.join().expect("a reader panicked; its message is above");
         }
     });
 }
 
-fn reopened<B: Backend>(open: Open<'_, B>) {
-    let backend = Tested(open());
-    backend.commit(&[
-        set(Table::Entries, b"stays", b"1"),
-        set(Table::Entries, b"goes", b"1"),
-    ]);
-    backend.commit(&[
-        set(Table::Entries, b"stays", b"2"),
-        remove(Table::Entries, b"goes"),
-    ]);
+fn reopened(mut open: impl FnMut() -> Tested) {
+    let (backend, table) = (open(), Table::Entries);
+    backend.commit(&[set(table, b"kept", b"1"), set(table, b"removed", b"1")]);
+    backend.commit(&[set(table, b"kept", b"2"), remove(table, b"removed")]);
     drop(backend);
-    same(
-        Tested(open()).get(Table::Entries, &[b"stays", b"goes"]),
-        vec![Some(Bytes::from_static(b"2")), None],
-        "the values after a crash are those of the last commit",
-    );
+    let found = open().get(table, &[b"kept", b"removed"]);
+    check(found, [some(b"2"), None], "the last commit survives a crash");
 }
 
-fn reopened_often<B: Backend>(open: Open<'_, B>) {
-    let mut right = BTreeMap::new();
+fn reopened_often(mut open: impl FnMut() -> Tested) {
+    let mut rounds = BTreeMap::new();
     for round in 0..5 {
-        let backend = Tested(open());
+        let backend = open();
         for number in 0..10 {
             let key = key(round * 7 + number);
-            let changes = Table::ALL.map(|table| set(table, &key, &round.to_be_bytes()));
-            backend.commit(&changes);
-            right.insert(key, round);
+            backend.commit(&Table::ALL.map(|table| set(table, &key, &round.to_be_bytes())));
+            rounds.insert(key, round);
         }
         drop(backend);
-        let backend = Tested(open());
-        for (key, round) in &right {
-            let found = Table::ALL.map(|table| backend.get(table, &[key]).pop().flatten());
-            let value = Some(Bytes::copy_from_slice(&round.to_be_bytes()));
-            same(
-                found,
-                [0; 4].map(|_| value.clone()),
-                "after a crash, a commit is complete in all tables",
-            );
+        let backend = open();
+        for (key, round) in &rounds {
+            for table in Table::ALL {
+                let rule = "after a crash, a commit is complete in all tables";
+                check(backend.get(table, &[key]), [some(&round.to_be_bytes())], rule);
+            }
         }
     }
 }

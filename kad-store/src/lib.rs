@@ -85,7 +85,7 @@ mod tables;
 
 #[cfg(feature = "tokio")]
 pub use self::backend::Blocking;
-pub use self::backend::{AsyncBackend, Backend, Change, Order, Table};
+pub use self::backend::{AsyncBackend, Backend, Change, Pair, Table};
 pub use self::error::StoreError;
 pub use self::index::Index;
 pub use self::memory::MemoryBackend;

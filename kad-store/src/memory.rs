@@ -9,7 +9,7 @@ use std::sync::{PoisonError, RwLock};
 use bytes::Bytes;
 
 use crate::layout::TIMED;
-use crate::{Backend, Change, Order, StoreError, Table};
+use crate::{Backend, Change, Pair, StoreError, Table};
 
 /// A database in memory. Keep it in an [`Arc`](std::sync::Arc) to open a store on it again.
 ///
@@ -68,21 +68,12 @@ impl Backend for MemoryBackend {
         Ok(keys.iter().map(|&key| table.get(key).cloned()).collect())
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let bounds = (Bound::Included(range.start), Bound::Excluded(range.end));
         let pairs = tables[table as usize].range::<[u8], _>(bounds);
         let pairs = pairs.map(|(key, value)| (Bytes::copy_from_slice(key.borrow()), value.clone()));
-        Ok(match order {
-            Order::Ascending => pairs.take(limit).collect(),
-            Order::Descending => pairs.rev().take(limit).collect(),
-        })
+        Ok(pairs.take(limit).collect())
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {

@@ -7,7 +7,7 @@ use kad_core::summary::MAX_PREFIX_BITS;
 use kad_core::{Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
 
 use crate::tables::Tables;
-use crate::{Entry, Index, MAX_PAGE_BYTES, Order, Page, Scan, StoreError, StoredRecord, Table};
+use crate::{Entry, Index, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
 /// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
 /// with [`StoreError::Closed`].
@@ -90,10 +90,11 @@ impl Reader {
     /// Errors of the backend.
     pub fn entries(&self, scan: &Scan) -> Result<EntryPage, StoreError> {
         let tables = self.0.tables()?;
-        let (Some(start), most) = (scan.start(), scan.most()) else {
+        if scan.start().is_none() {
             return Ok(Default::default());
-        };
-        let all = tables.entries_in(start, &scan.last, Order::Ascending, most + 1);
+        }
+        let most = scan.most();
+        let all = tables.entries_in(scan, most + 1);
         let is_wanted = |entry: &Entry| entry.own.is_some() || !scan.own;
         let Some(until) = scan.due_by else {
             let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));

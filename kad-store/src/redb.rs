@@ -24,7 +24,7 @@ use ::redb::{
 };
 use bytes::Bytes;
 
-use crate::{Backend, Change, Order, StoreError, Table};
+use crate::{Backend, Change, Pair, StoreError, Table};
 
 /// The version of the file format. Files of other versions are not opened.
 pub const FORMAT: u64 = 6;
@@ -176,25 +176,13 @@ impl Backend for RedbBackend {
         })
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         self.read(table, |table| {
-            let mut pairs = table.range::<&[u8]>(range.clone()).map_err(fault)?;
-            let next = || match order {
-                Order::Ascending => pairs.next(),
-                Order::Descending => pairs.next_back(),
-            };
-            let pairs = std::iter::from_fn(next).take(limit).map(|pair| {
+            let pairs = table.range::<&[u8]>(range.clone()).map_err(fault)?;
+            let pairs = pairs.take(limit).map(|pair| {
                 let (key, value) = pair.map_err(fault)?;
-                Ok((
-                    Bytes::copy_from_slice(key.value()),
-                    Bytes::copy_from_slice(value.value()),
-                ))
+                let [key, value] = [key.value(), value.value()].map(Bytes::copy_from_slice);
+                Ok((key, value))
             });
             pairs.collect()
         })

@@ -52,9 +52,6 @@ pub struct Page {
 const FIRST: NodeId = NodeId::from_limbs([0; 4]);
 const LAST: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 
-/// The smallest slot.
-pub(crate) const FIRST_SLOT: Slot = slot(Key::from_limbs([0; 4]), Kind::Immutable, FIRST);
-
 /// The greatest slot.
 pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), Kind::Provider, LAST);
 

@@ -9,7 +9,6 @@ mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -22,10 +21,10 @@ use crate::backend::SLOT;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::reader::Shared;
 use crate::record::is_pinned;
-use crate::scan::{FIRST_SLOT, LAST_SLOT};
+use crate::scan::LAST_SLOT;
 use crate::tables::{Held, Tables};
 use crate::{
-    Backend, Change, Entry, EvictionStats, Index, Limits, MemoryBackend, Order, Put, Reader, StoreError,
+    Backend, Change, Entry, EvictionStats, Index, Limits, MemoryBackend, Put, Reader, Scan, StoreError,
     Table, Usage,
 };
 
@@ -100,13 +99,8 @@ impl Store {
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
         let (mut index, mut totals) = (Index::default(), Totals::new(limits.around));
-        for held in tables.entries_in(
-            Bound::Included(&FIRST_SLOT),
-            &LAST_SLOT,
-            Order::Ascending,
-            usize::MAX,
-        ) {
-            let (slot, entry) = held?;
+        for item in tables.entries_in(&Scan::all(0), usize::MAX) {
+            let (slot, entry) = item?;
             index.insert(slot.key, entry.replicas, entry.mark);
             totals.add(slot.key, &entry);
         }
@@ -435,44 +429,22 @@ impl Store {
         }
     }
 
-    /// The slots from `first` to `last`, both included, with the changes since the last flush; `None` for removed
-    /// records. `expected` is the number of slots that the caller is likely to need.
-    fn entries(
-        &self,
-        first: &Slot,
-        last: &Slot,
-        order: Order,
-        expected: usize,
-    ) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
-        let committed = self
-            .tables
-            .entries_in(Bound::Included(first), last, order, expected);
-        let mut committed = committed.peekable();
-        let mut changes = self.changes.range(first..=last);
-        let next_change = move || match order {
-            Order::Ascending => changes.next(),
-            Order::Descending => changes.next_back(),
-        };
-        let mut changes = std::iter::from_fn(next_change).peekable();
+    /// The slots in the range of a scan, with the changes since the last flush; `None` for removed records. The limit
+    /// of the scan is the number of slots that the caller is likely to need.
+    fn entries(&self, scan: Scan) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
+        let mut committed = self.tables.entries_in(&scan, scan.limit).peekable();
+        let mut changes = self.changes.range(scan.first..=scan.last).peekable();
         std::iter::from_fn(move || {
-            let is_changed = match (committed.peek(), changes.peek()) {
-                (Some(Ok((held, _))), Some((changed, _))) => {
-                    if held == *changed {
-                        // The change replaces the committed entry.
-                        drop(committed.next());
-                        true
-                    } else {
-                        (*changed < held) == (order == Order::Ascending)
-                    }
-                }
-                (committed, _) => committed.is_none(),
+            let change = changes.next_if(|(changed, _)| match committed.peek() {
+                Some(item) => item.as_ref().is_ok_and(|(slot, _)| *changed <= slot),
+                None => true,
+            });
+            let Some((slot, changed)) = change else {
+                return Some(committed.next()?.map(|(slot, entry)| (slot, Some(entry))));
             };
-            match is_changed {
-                true => changes.next().map(|(slot, changed)| Ok((*slot, changed.entry()))),
-                false => committed
-                    .next()
-                    .map(|item| item.map(|(slot, entry)| (slot, Some(entry)))),
-            }
+            // The change replaces the committed entry.
+            committed.next_if(|item| item.as_ref().is_ok_and(|(replaced, _)| replaced == slot));
+            Some(Ok((*slot, changed.entry())))
         })
     }
 

@@ -2,13 +2,12 @@
 
 use std::ops::{Bound, Range};
 use std::sync::Arc;
-use std::vec;
 
 use bytes::Bytes;
 use kad_core::{RawRecord, Slot, UnixTime};
 
 use crate::layout::{TIMED, slot_from_bytes, slot_to_bytes, timed_from_bytes};
-use crate::{Backend, Entry, MAX_PAGE_RECORDS, Order, StoreError, StoredRecord, Table};
+use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredRecord, Table};
 
 /// The most pairs that one call requests from a backend: a page, and one more to know whether it is the last one.
 const MAX_PAIRS: usize = MAX_PAGE_RECORDS + 1;
@@ -94,22 +93,19 @@ impl Tables {
         }
     }
 
-    /// The slots from `first` to `last`, which is included, with the metadata of their records. `expected` is the
-    /// number of slots that the caller is likely to need.
+    /// The slots in the range of a scan, with their entries. `expected` is the number that the caller is likely to need.
     pub(crate) fn entries_in(
         &self,
-        first: Bound<&Slot>,
-        last: &Slot,
-        order: Order,
+        scan: &Scan,
         expected: usize,
     ) -> impl Iterator<Item = Result<(Slot, Entry), StoreError>> + use<'_> {
-        let start = match first {
-            Bound::Included(first) => slot_to_bytes(first).to_vec(),
-            Bound::Excluded(first) => after(&slot_to_bytes(first)),
-            Bound::Unbounded => Vec::new(),
+        let end = after(&slot_to_bytes(&scan.last));
+        let start = match scan.start() {
+            Some(Bound::Included(first)) => slot_to_bytes(first).to_vec(),
+            Some(Bound::Excluded(first)) => after(&slot_to_bytes(first)),
+            _ => end.clone(),
         };
-        let range = start..after(&slot_to_bytes(last));
-        let pairs = self.pairs(Table::Entries, range, order, expected);
+        let pairs = self.pairs(Table::Entries, start..end, expected);
         pairs.map(|pair| {
             let (slot, entry) = pair?;
             Ok((slot_from_bytes(&slot)?, Entry::from_bytes(&entry)?))
@@ -129,61 +125,30 @@ impl Tables {
             None => vec![u8::MAX; TIMED + 1],
         };
         let range = first.as_secs().to_be_bytes().to_vec()..end;
-        let pairs = self.pairs(table, range, Order::Ascending, expected);
+        let pairs = self.pairs(table, range, expected);
         pairs.map(|pair| timed_from_bytes(&pair?.0))
     }
 
-    fn pairs(&self, table: Table, range: Range<Vec<u8>>, order: Order, expected: usize) -> Pairs<'_> {
-        Pairs {
-            backend: &*self.0,
-            table,
-            range,
-            order,
-            limit: expected.clamp(1, MAX_PAIRS),
-            read: Vec::new().into_iter(),
-            is_over: false,
-        }
-    }
-}
-
-/// The pairs of a range. Each call of the backend requests four times as many as the previous one.
-struct Pairs<'a> {
-    backend: &'a dyn Backend,
-    table: Table,
-    /// The part that was not read yet.
-    range: Range<Vec<u8>>,
-    order: Order,
-    limit: usize,
-    read: vec::IntoIter<(Bytes, Bytes)>,
-    is_over: bool,
-}
-
-impl Iterator for Pairs<'_> {
-    type Item = Result<(Bytes, Bytes), StoreError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if let Some(pair) = self.read.next() {
-            return Some(Ok(pair));
-        }
-        if self.is_over {
-            return None;
-        }
-        let range = &self.range.start[..]..&self.range.end[..];
-        let read = self.backend.range(self.table, range, self.order, self.limit);
-        self.is_over = read.as_ref().map_or(true, |read| read.len() < self.limit);
-        let read = match read {
-            Ok(read) => read,
-            Err(error) => return Some(Err(error)),
-        };
-        if let Some((last, _)) = read.last() {
-            match self.order {
-                Order::Ascending => self.range.start = after(last),
-                Order::Descending => self.range.end = last.to_vec(),
+    /// The pairs of a range, read on demand. Each call of the backend requests four times as many as the previous one.
+    fn pairs(
+        &self,
+        table: Table,
+        Range { mut start, end }: Range<Vec<u8>>,
+        expected: usize,
+    ) -> impl Iterator<Item = Result<Pair, StoreError>> + use<'_> {
+        let mut next_limit = Some(expected.clamp(1, MAX_PAIRS));
+        let pages = std::iter::from_fn(move || {
+            let limit = next_limit.take()?;
+            let page = match self.0.range(table, &start[..]..&end[..], limit) {
+                Ok(page) => page,
+                Err(error) => return Some(vec![Err(error)]),
+            };
+            if let Some((last, _)) = page.last().filter(|_| page.len() >= limit) {
+                (start, next_limit) = (after(last), Some((limit * 4).min(MAX_PAIRS)));
             }
-        }
-        self.limit = (self.limit * 4).min(MAX_PAIRS);
-        self.read = read.into_iter();
-        self.read.next().map(Ok)
+            Some(page.into_iter().map(Ok).collect())
+        });
+        pages.flatten()
     }
 }
 

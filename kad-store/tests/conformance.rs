@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_store::conformance::{self, Durability};
-use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
+use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
 
 #[test]
 fn memory_keeps_the_rules() {
@@ -63,11 +63,10 @@ mod remote {
             &self,
             table: Table,
             range: Range<&[u8]>,
-            order: Order,
             limit: usize,
-        ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        ) -> Result<Vec<Pair>, StoreError> {
             self.round_trip().await?;
-            self.backend.range(table, range, order, limit)
+            self.backend.range(table, range, limit)
         }
 
         async fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
@@ -97,11 +96,9 @@ enum Bug {
     NeverRemoves,
     HasOneTable,
     ComparesAsText,
-    OnlyAscends,
     IncludesTheEnd,
     ExcludesTheStart,
     IgnoresLimits,
-    LimitsBeforeItDescends,
     CutsLargeValues,
     TakesFewChanges,
     RemovesBeforeItReplaces,
@@ -109,17 +106,15 @@ enum Bug {
     ForgetsATable,
 }
 
-const BUGS: [Bug; 15] = [
+const BUGS: [Bug; 13] = [
     Bug::LeavesOutMissingValues,
     Bug::SortsTheKeysOfAGet,
     Bug::NeverRemoves,
     Bug::HasOneTable,
     Bug::ComparesAsText,
-    Bug::OnlyAscends,
     Bug::IncludesTheEnd,
     Bug::ExcludesTheStart,
     Bug::IgnoresLimits,
-    Bug::LimitsBeforeItDescends,
     Bug::CutsLargeValues,
     Bug::TakesFewChanges,
     Bug::RemovesBeforeItReplaces,
@@ -162,30 +157,16 @@ impl Backend for Spoiled {
         Ok(values)
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         let next = |key: &[u8]| [key, &[0]].concat();
         let (start, end) = (next(range.start), next(range.end));
         let mut found = match self.bug {
-            Some(Bug::IncludesTheEnd) => self.backend.range(table, range.start..&end, order, limit),
+            Some(Bug::IncludesTheEnd) => self.backend.range(table, range.start..&end, limit),
             Some(Bug::ExcludesTheStart) if start[..] < *range.end => {
-                self.backend.range(table, &start..range.end, order, limit)
+                self.backend.range(table, &start..range.end, limit)
             }
-            Some(Bug::OnlyAscends) => self.backend.range(table, range, Order::Ascending, limit),
-            Some(Bug::IgnoresLimits) => self.backend.range(table, range, order, usize::MAX),
-            Some(Bug::LimitsBeforeItDescends) => {
-                let mut found = self.backend.range(table, range, Order::Ascending, limit)?;
-                if order == Order::Descending {
-                    found.reverse();
-                }
-                Ok(found)
-            }
-            _ => self.backend.range(self.table(table), range, order, limit),
+            Some(Bug::IgnoresLimits) => self.backend.range(table, range, usize::MAX),
+            _ => self.backend.range(self.table(table), range, limit),
         }?;
         if self.has(Bug::ComparesAsText) {
             found.sort_by_key(|(key, _)| key.to_ascii_lowercase());

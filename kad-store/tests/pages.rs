@@ -8,7 +8,7 @@ use kad_core::{
     StoreReply, UnixTime, Want,
 };
 use kad_store::answer::{self, Damage};
-use kad_store::{Backend as _, Change, Limits, MemoryBackend, Order, Put, Reader, Scan, Store, Table};
+use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const KEY: Key = Key::from_limbs([7, 7, 7, 7]);
@@ -127,7 +127,7 @@ fn a_page_goes_round_from_wherever_it_begins_and_says_whether_there_are_more() {
 
 /// Damages the records of the providers up to one.
 fn damage(backend: &MemoryBackend, up_to: NodeId) {
-    let bodies = backend.range(Table::Bodies, b""..&[u8::MAX; 66], Order::Ascending, usize::MAX);
+    let bodies = backend.range(Table::Bodies, b""..&[u8::MAX; 66], usize::MAX);
     let keys = bodies.unwrap().into_iter().map(|(key, _)| key);
     let damaged = keys.filter(|key| key[33..] <= up_to.to_bytes()[..]);
     let changes = damaged.map(|key| Change {

@@ -10,9 +10,8 @@ use kad_core::{Key, Kind, NodeId, Slot, Source};
 use super::Store;
 use super::providers::{Provider, next_evicted};
 use crate::record::LimitReached;
-use crate::scan::LAST_SLOT;
 use crate::tables::Held;
-use crate::{Entry, Order, Put, StoreError, Usage};
+use crate::{Entry, Put, Scan, StoreError, Usage};
 
 /// The most records evicted by one put: enough for a value of the largest size among records of 100 bytes.
 pub const MAX_EVICTED: usize = 1024;
@@ -188,16 +187,8 @@ impl Store {
         is_free: impl Fn(&Slot) -> bool,
     ) -> Result<Option<(Slot, Entry)>, StoreError> {
         let first = self.totals.distance(Key::from_limbs([distance, 0, 0, 0]));
-        let first = Slot {
-            key: Key::from_limbs([first, 0, 0, 0]),
-            kind: Kind::Immutable,
-            provider: NodeId::default(),
-        };
-        let last = Slot {
-            key: Key::from_limbs([first.key.to_limbs()[0], u64::MAX, u64::MAX, u64::MAX]),
-            ..LAST_SLOT
-        };
-        let held = self.entries(&first, &last, Order::Ascending, 1);
+        let keys = kad_core::Prefix::new(first, 64);
+        let held = self.entries(Scan::keys(keys.first(), keys.last(), 1));
         let held: Vec<_> = held.take(MAX_LOOKED.min(*budget)).collect::<Result<_, _>>()?;
         *budget -= held.len();
         let has_removed = held.iter().any(|(_, entry)| entry.is_none());
@@ -239,15 +230,12 @@ impl Store {
     /// The providers under the key of a slot that other nodes sent. There may be more than `expected` after limits were
     /// lowered.
     fn providers(&self, slot: &Slot, expected: usize) -> Result<Victims, StoreError> {
-        let first = Slot {
-            provider: NodeId::default(),
-            ..*slot
-        };
-        let last = Slot {
-            provider: LAST_SLOT.provider,
-            ..*slot
-        };
-        let held = self.entries(&first, &last, Order::Ascending, expected.saturating_add(1));
+        let held = self.entries(Scan::slots_of(
+            slot.key,
+            slot.kind,
+            None,
+            expected.saturating_add(1),
+        ));
         let others = held.filter_map(|item| match item {
             Ok((slot, entry)) => entry
                 .filter(|entry| entry.own.is_none())

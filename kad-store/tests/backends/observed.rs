@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_core::Key;
-use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
+use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
 
 /// A call of a backend.
 pub(crate) enum Call<'a> {
@@ -30,15 +30,9 @@ where
         self.backend.get(table, keys)
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         (self.before)(&self.backend, Call::Range(table))?;
-        self.backend.range(table, range, order, limit)
+        self.backend.range(table, range, limit)
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
@@ -51,7 +45,7 @@ where
 pub(crate) fn damage(backend: &MemoryBackend, key: Key) {
     let first = key.to_bytes();
     let last = [&first[..], &[u8::MAX]].concat();
-    let bodies = backend.range(Table::Bodies, &first..&last, Order::Ascending, usize::MAX);
+    let bodies = backend.range(Table::Bodies, &first..&last, usize::MAX);
     let changes = bodies.unwrap().into_iter().map(|(key, _)| Change {
         table: Table::Bodies,
         key,
