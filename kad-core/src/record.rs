@@ -281,13 +281,8 @@ impl Record {
     /// The same immutable value with a new expiry. Signed records contain theirs and are returned unchanged.
     #[must_use]
     pub fn renewed(&self, expiry: UnixTime) -> Self {
-        match self.kind() {
-            Kind::Immutable => Self {
-                raw: self.raw.with_expiry(expiry),
-                key: self.key,
-            },
-            Kind::Mutable | Kind::Provider => self.clone(),
-        }
+        let raw = self.raw.with_expiry(expiry);
+        Self { raw, key: self.key }
     }
 
     /// The key.

@@ -39,17 +39,15 @@ pub fn execute(
         } => {
             let put = |StoreEntry { record, expected }| match &record {
                 Ok(record) => {
-                    let own = own.then(|| Duration::from_secs(record.expiry().secs_since(now)));
-                    store
-                        .put(Put {
-                            record,
-                            expected,
-                            due,
-                            own,
-                            source,
-                            sender,
-                        })
-                        .unwrap_or(Verdict::Failed)
+                    let put = Put {
+                        record,
+                        expected,
+                        due,
+                        own: own.then(|| Duration::from_secs(record.expiry().secs_since(now))),
+                        source,
+                        sender,
+                    };
+                    store.put(put).unwrap_or(Verdict::Failed)
                 }
                 Err(error) => Verdict::Refused(*error),
             };
@@ -77,7 +75,8 @@ pub fn execute(
 }
 
 /// Answers an operation that only reads, for drivers that write on another thread. The reply to [`StoreOp::Put`] and
-/// [`StoreOp::Expire`] is [`StoreReply::Failed`].
+/// [`StoreOp::Expire`] is [`StoreReply::Failed`]. Own immutable values that are due get the lifetime that they were
+/// published with; the driver renews signed records.
 ///
 /// # Errors
 /// Errors of the reader.
@@ -86,173 +85,207 @@ pub fn read(
     op: &StoreOp,
     rules: &Rules,
     now: UnixTime,
-    damaged: impl FnMut(&Slot, Damage),
+    mut damaged: impl FnMut(&Slot, Damage),
 ) -> Result<StoreReply, StoreError> {
+    let mut verifier = Verifier {
+        reader,
+        rules,
+        now,
+        damaged: &mut damaged,
+    };
     match op {
-        StoreOp::Get { query } => found(reader, rules, query, now, damaged),
-        StoreOp::Due(asked) => due(reader, rules, asked, now, damaged),
-        StoreOp::Summarize { segments } => summaries(reader, segments),
-        StoreOp::Compare { parts } => compared(reader, parts),
-        StoreOp::Missing { segment, marks } => missing(reader, *segment, marks),
+        StoreOp::Get { query } => verifier.get(query),
+        StoreOp::Due(due) => verifier.due(due),
         StoreOp::Fetch {
             segment,
             marks,
             listed,
-        } => fetched(reader, rules, (*segment, marks, *listed), now, damaged),
+        } => verifier.fetch(*segment, marks, *listed),
+        StoreOp::Summarize { segments } => {
+            let segments = segments.iter().take(MAX_COMPARED);
+            let summaries: Result<_, _> = segments.map(|&segment| reader.fingerprint(segment)).collect();
+            summaries.map(StoreReply::Summaries)
+        }
+        StoreOp::Compare { parts } => compare(reader, parts),
+        StoreOp::Missing { segment, marks } => {
+            let stored = reader.marks(*segment, usize::MAX)?;
+            let stored: BTreeSet<u128> = stored.into_iter().map(|(_, mark)| mark).collect();
+            let missing = marks.iter().filter(|mark| !stored.contains(mark));
+            Ok(StoreReply::Missing(missing.copied().collect()))
+        }
         StoreOp::Put { .. } | StoreOp::Expire { .. } => Ok(StoreReply::Failed),
     }
 }
 
-/// Answers [`StoreOp::Get`] with the record under a key. For providers, it is a page of at most
-/// [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`], which continues with the smallest id after the greatest one.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn found(
-    reader: &Reader,
-    rules: &Rules,
-    ask: &FindValue,
+/// Reads records, verifies them, and reports the damaged ones.
+struct Verifier<'a> {
+    reader: &'a Reader,
+    rules: &'a Rules,
     now: UnixTime,
-    mut damaged: impl FnMut(&Slot, Damage),
-) -> Result<StoreReply, StoreError> {
-    let mut found = Vec::new();
-    let mut next = None;
-    if ask.kind == Kind::Provider {
-        let (page, more) = providers(reader, ask)?;
-        report(&page.damaged, &mut damaged);
-        let (mut bytes, mut read) = (0, Vec::new());
-        let mut is_cut = false;
+    damaged: &'a mut dyn FnMut(&Slot, Damage),
+}
+
+impl Verifier<'_> {
+    fn get(&mut self, query: &FindValue) -> Result<StoreReply, StoreError> {
+        let (records, next) = match query.kind {
+            Kind::Provider => self.providers(query)?,
+            Kind::Immutable | Kind::Mutable => (Vec::from_iter(self.record(query)?), None),
+        };
+        let to_found = |record: Record| match query.want {
+            Want::Record => Found::Record(record),
+            Want::Digest => Found::Digest {
+                seq: record.seq(),
+                digest: record.digest(),
+            },
+        };
+        let found = records.into_iter().map(to_found).collect();
+        Ok(StoreReply::Found { found, next })
+    }
+
+    fn record(&mut self, query: &FindValue) -> Result<Option<Record>, StoreError> {
+        let (key, kind, provider) = (query.key, query.kind, NodeId::default());
+        let slot = Slot { key, kind, provider };
+        let record = match self.reader.get(&slot) {
+            Err(StoreError::Corrupt { .. }) => {
+                self.report(&[slot]);
+                None
+            }
+            stored => stored?.and_then(|stored| self.verify(stored)),
+        };
+        Ok(record.filter(|record| record.seq() >= query.min_seq))
+    }
+
+    /// A page of providers within [`MAX_RECORD_BYTES`], and the one after which the next page starts.
+    fn providers(&mut self, query: &FindValue) -> Result<(Vec<Record>, Option<NodeId>), StoreError> {
+        let (page, more) = provider_page(self.reader, query)?;
+        self.report(&page.damaged);
+        let (mut records, mut bytes, mut read) = (Vec::new(), 0, Vec::new());
         for stored in page.records {
             bytes += stored.raw.as_bytes().len();
-            is_cut = bytes > MAX_RECORD_BYTES;
-            if is_cut {
+            if bytes > MAX_RECORD_BYTES {
                 break;
             }
             read.push(stored.slot);
-            found.extend(verified(stored, rules, now, &mut damaged));
+            records.extend(self.verify(stored));
         }
+        let is_cut = bytes > MAX_RECORD_BYTES;
         // The next page begins after all records read, including expired and damaged ones.
         read.extend(page.damaged.into_iter().filter(|_| !is_cut));
         let providers = read.into_iter().map(|slot| slot.provider);
-        let last = providers.max_by_key(|provider| ask.page_position(*provider));
-        next = last.filter(|_| more || is_cut);
-    } else {
-        let slot = Slot {
-            key: ask.key,
-            kind: ask.kind,
-            provider: NodeId::default(),
-        };
-        let stored = match reader.get(&slot) {
-            Err(StoreError::Corrupt { .. }) => {
-                damaged(&slot, Damage::Unreadable);
-                None
-            }
-            stored => stored?,
-        };
-        let record = stored.and_then(|stored| verified(stored, rules, now, &mut damaged));
-        found.extend(record.filter(|record| record.seq() >= ask.min_seq));
+        let last = providers.max_by_key(|provider| query.page_position(*provider));
+        Ok((records, last.filter(|_| more || is_cut)))
     }
-    let answer = |record: Record| match ask.want {
-        Want::Record => Found::Record(record),
-        Want::Digest => Found::Digest {
-            seq: record.seq(),
-            digest: record.digest(),
-        },
-    };
-    Ok(StoreReply::Found {
-        found: found.into_iter().map(answer).collect(),
-        next,
-    })
+
+    fn due(&mut self, query: &Due) -> Result<StoreReply, StoreError> {
+        let mut scan = Scan {
+            after: query.after,
+            due_by: Some(query.by),
+            or_from: Some(query.or_from),
+            ..Scan::keys(query.within.first(), query.within.last(), query.limit)
+        };
+        let mut due = Vec::new();
+        // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide others.
+        for _ in 0..MAX_DUE_PAGES {
+            let page = self.reader.scan(&scan)?;
+            self.report(&page.damaged);
+            let is_wanted = |stored: &StoredRecord| stored.own.is_some() || !query.own;
+            due.extend(page.records.into_iter().filter(is_wanted).filter_map(|stored| {
+                let (due, own) = (stored.due, stored.own);
+                let record = self.verify(stored)?;
+                let renewed = self.now + own.unwrap_or_default().min(self.rules.max_lifetime);
+                let (record, own) = (record.renewed(record.expiry().max(renewed)), own.is_some());
+                Some(DueRecord { record, due, own })
+            }));
+            scan.after = page.next;
+            if page.next.is_none() || due.len() >= query.limit {
+                break;
+            }
+        }
+        due.truncate(query.limit);
+        Ok(StoreReply::Due(due))
+    }
+
+    /// Considers only the first [`MAX_LISTED`] records of the segment, as [`compare`] lists no others, so that peers
+    /// cannot make the node read its whole store.
+    fn fetch(&mut self, segment: Segment, marks: &[u128], listed: bool) -> Result<StoreReply, StoreError> {
+        let is_wanted = |mark: u128| marks.binary_search(&mark).is_ok() == listed;
+        let stored = self.reader.marks(segment, MAX_LISTED)?.into_iter();
+        let wanted = stored.filter(|&(_, mark)| is_wanted(mark));
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for key in wanted.map(|(key, _)| key).collect::<BTreeSet<u64>>() {
+            let keys = Prefix::new(key, MAX_PREFIX_BITS);
+            let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS);
+            // An attacker can create any number of keys with the same first 64 bits.
+            for _ in 0..MAX_LISTED / MAX_RECORDS {
+                let page = self.reader.scan(&scan)?;
+                self.report(&page.damaged);
+                for stored in page.records {
+                    if stored.raw.replicas() != segment.replicas || !is_wanted(stored.raw.mark()) {
+                        continue;
+                    }
+                    let length = stored.raw.as_bytes().len();
+                    if records.len() == MAX_RECORDS || bytes + length > MAX_RECORD_BYTES {
+                        return Ok(StoreReply::Fetched { records, more: true });
+                    }
+                    if let Some(record) = self.verify(stored) {
+                        bytes += length;
+                        records.push(record);
+                    }
+                }
+                let Some(next) = page.next else { break };
+                scan = scan.after(next);
+            }
+        }
+        Ok(StoreReply::Fetched { records, more: false })
+    }
+
+    fn verify(&mut self, stored: StoredRecord) -> Option<Record> {
+        let (slot, raw) = (stored.slot, stored.dated(self.rules.max_lifetime, self.now));
+        match Record::verify(raw, self.rules, self.now) {
+            Ok(record) if record.slot() == slot => return Some(record),
+            Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
+            Err(RecordError::Expired) => {}
+            Err(error) => (self.damaged)(&slot, Damage::Unproven(error)),
+        }
+        None
+    }
+
+    fn report(&mut self, unreadable: &[Slot]) {
+        for slot in unreadable {
+            (self.damaged)(slot, Damage::Unreadable);
+        }
+    }
 }
 
-/// A page of the providers of a key after `ask.after`, continued from the smallest id, and whether there are more.
-fn providers(reader: &Reader, ask: &FindValue) -> Result<(Page, bool), StoreError> {
-    let mut page = reader.scan(&Scan::slots_of(ask.key, ask.kind, ask.after, MAX_RECORDS))?;
+/// At most [`MAX_RECORDS`] providers after `query.after`, continued from the smallest id, and whether there are more.
+fn provider_page(reader: &Reader, query: &FindValue) -> Result<(Page, bool), StoreError> {
+    let mut page = reader.scan(&Scan::slots_of(query.key, query.kind, query.after, MAX_RECORDS))?;
     let read = page.records.len() + page.damaged.len();
-    let Some(after) = ask.after.filter(|_| page.next.is_none()) else {
+    let Some(after) = query.after.filter(|_| page.next.is_none()) else {
         let more = page.next.is_some();
         return Ok((page, more));
     };
     // Scan at least one record, to know whether there are more.
-    let mut before = Scan::slots_of(ask.key, ask.kind, None, (MAX_RECORDS - read).max(1));
+    let mut before = Scan::slots_of(query.key, query.kind, None, (MAX_RECORDS - read).max(1));
     before.last.provider = after;
     let rest = reader.scan(&before)?;
     if read == MAX_RECORDS {
-        let more = !rest.records.is_empty() || rest.next.is_some();
-        return Ok((page, more));
+        return Ok((page, !rest.records.is_empty() || rest.next.is_some()));
     }
     page.records.extend(rest.records);
     page.damaged.extend(rest.damaged);
     Ok((page, rest.next.is_some()))
 }
 
-/// Answers [`StoreOp::Due`] with due records that have not expired at `now`. Own immutable
-/// values are renewed with the lifetime that they were published with. The driver renews signed records.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn due(
-    reader: &Reader,
-    rules: &Rules,
-    asked: &Due,
-    now: UnixTime,
-    mut damaged: impl FnMut(&Slot, Damage),
-) -> Result<StoreReply, StoreError> {
-    // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide others.
-    let (first, last) = (asked.within.first(), asked.within.last());
-    let mut scan = Scan::keys(first, last, asked.limit)
-        .due_by(asked.by)
-        .or_from(asked.or_from);
-    scan.after = asked.after;
-    let mut due = Vec::new();
-    for _ in 0..MAX_DUE_PAGES {
-        let page = reader.scan(&scan)?;
-        report(&page.damaged, &mut damaged);
-        let wanted = page
-            .records
-            .into_iter()
-            .filter(|stored| stored.own.is_some() || !asked.own);
-        due.extend(wanted.filter_map(|stored| {
-            let (due, own) = (stored.due, stored.own);
-            let record = verified(stored, rules, now, &mut damaged)?;
-            let renewed = now + own.unwrap_or_default().min(rules.max_lifetime);
-            Some(DueRecord {
-                record: record.renewed(record.expiry().max(renewed)),
-                due,
-                own: own.is_some(),
-            })
-        }));
-        match page.next {
-            Some(next) if due.len() < asked.limit => scan = scan.after(next),
-            _ => break,
-        }
-    }
-    due.truncate(asked.limit);
-    Ok(StoreReply::Due(due))
-}
-
-/// Answers [`StoreOp::Summarize`] with the fingerprint of each segment.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn summaries(reader: &Reader, segments: &[Segment]) -> Result<StoreReply, StoreError> {
-    let segments = segments.iter().take(MAX_COMPARED);
-    let summaries: Result<_, _> = segments.map(|&segment| reader.fingerprint(segment)).collect();
-    summaries.map(StoreReply::Summaries)
-}
-
-/// Answers [`StoreOp::Compare`]. For each segment whose fingerprint differs, the answer has
-/// the marks of its records, or the fingerprints of its sixteen parts if the marks do not fit.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn compared(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreReply, StoreError> {
-    let mut room = MAX_MARKS;
+/// For each segment whose fingerprint differs, the reply has the marks of its records, or the fingerprints of its
+/// sixteen parts if the marks do not fit.
+fn compare(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<StoreReply, StoreError> {
+    let mut remaining = MAX_MARKS;
     let mut differences = Vec::with_capacity(parts.len().min(MAX_COMPARED));
     for &(segment, theirs) in parts.iter().take(MAX_COMPARED) {
         let own = reader.fingerprint(segment)?;
-        let count = own.count as usize;
-        differences.push(match segment.parts().filter(|_| count > LISTED || count > room) {
+        let is_too_large = own.count as usize > LISTED.min(remaining);
+        differences.push(match segment.parts().filter(|_| is_too_large) {
             _ if own == theirs => Difference::Same,
             Some(parts) => {
                 let mut fingerprints = [Fingerprint::default(); PARTS];
@@ -262,13 +295,10 @@ pub fn compared(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<Sto
                 Difference::Parts(Box::new(fingerprints))
             }
             None => {
-                let mut marks: Vec<u128> = reader
-                    .marks(segment, MAX_LISTED.min(room))?
-                    .into_iter()
-                    .map(|(_, mark)| mark)
-                    .collect();
+                let marks = reader.marks(segment, MAX_LISTED.min(remaining))?;
+                let mut marks: Vec<u128> = marks.into_iter().map(|(_, mark)| mark).collect();
                 marks.sort_unstable();
-                room -= marks.len();
+                remaining -= marks.len();
                 Difference::Listed(marks)
             }
         });
@@ -276,108 +306,16 @@ pub fn compared(reader: &Reader, parts: &[(Segment, Fingerprint)]) -> Result<Sto
     Ok(StoreReply::Compared(differences))
 }
 
-/// Answers [`StoreOp::Missing`] with the marks that belong to no record of the segment.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn missing(reader: &Reader, segment: Segment, marks: &[u128]) -> Result<StoreReply, StoreError> {
-    let held = reader.marks(segment, usize::MAX)?;
-    let held: BTreeSet<u128> = held.into_iter().map(|(_, mark)| mark).collect();
-    let is_missing = |mark: &&u128| !held.contains(mark);
-    Ok(StoreReply::Missing(
-        marks.iter().filter(is_missing).copied().collect(),
-    ))
-}
-
-/// Answers [`StoreOp::Fetch`] with the records of a segment that have these marks or, unless
-/// `listed`, none of them; at most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`]. `marks` must be sorted. Considers only the
-/// first [`MAX_LISTED`] records of the segment, as [`compared`] lists no others, so that peers cannot make the node
-/// read its whole store.
-///
-/// # Errors
-/// Errors of the reader.
-pub fn fetched(
-    reader: &Reader,
-    rules: &Rules,
-    (segment, marks, listed): (Segment, &[u128], bool),
-    now: UnixTime,
-    mut damaged: impl FnMut(&Slot, Damage),
-) -> Result<StoreReply, StoreError> {
-    let is_wanted = |mark: u128| marks.binary_search(&mark).is_ok() == listed;
-    let held = reader.marks(segment, MAX_LISTED)?.into_iter();
-    let keys: BTreeSet<u64> = held
-        .filter(|&(_, mark)| is_wanted(mark))
-        .map(|(key, _)| key)
-        .collect();
-    let (mut records, mut bytes) = (Vec::<Record>::new(), 0);
-    for key in keys {
-        let keys = Prefix::new(key, MAX_PREFIX_BITS);
-        let mut scan = Scan::keys(keys.first(), keys.last(), MAX_RECORDS);
-        // An attacker can create any number of keys with the same first 64 bits.
-        for _ in 0..MAX_LISTED / MAX_RECORDS {
-            let page = reader.scan(&scan)?;
-            report(&page.damaged, &mut damaged);
-            for stored in page.records {
-                if stored.raw.content().replicas() != segment.replicas || !is_wanted(stored.raw.mark()) {
-                    continue;
-                }
-                let length = stored.raw.as_bytes().len();
-                if records.len() == MAX_RECORDS || bytes + length > MAX_RECORD_BYTES {
-                    return Ok(StoreReply::Fetched { records, more: true });
-                }
-                if let Some(record) = verified(stored, rules, now, &mut damaged) {
-                    bytes += length;
-                    records.push(record);
-                }
-            }
-            match page.next {
-                Some(next) => scan = scan.after(next),
-                None => break,
-            }
-        }
-    }
-    Ok(StoreReply::Fetched { records, more: false })
-}
-
 /// What is wrong with a stored record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Damage {
     /// Its bytes are not those that were written.
+    #[error("its bytes differ from those written")]
     Unreadable,
     /// It is valid, but in the slot of another record.
+    #[error("it is in the slot of another record")]
     Misplaced,
     /// It breaks the rules of the network.
+    #[error("{0}")]
     Unproven(RecordError),
-}
-
-impl std::fmt::Display for Damage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Unreadable => f.write_str("its bytes differ from those written"),
-            Self::Misplaced => f.write_str("it is in the slot of another record"),
-            Self::Unproven(error) => error.fmt(f),
-        }
-    }
-}
-
-fn report(slots: &[Slot], damaged: &mut impl FnMut(&Slot, Damage)) {
-    for slot in slots {
-        damaged(slot, Damage::Unreadable);
-    }
-}
-
-fn verified(
-    stored: StoredRecord,
-    rules: &Rules,
-    now: UnixTime,
-    damaged: &mut impl FnMut(&Slot, Damage),
-) -> Option<Record> {
-    let slot = stored.slot;
-    match Record::verify(stored.dated(rules.max_lifetime, now), rules, now) {
-        Ok(record) if record.slot() == slot => return Some(record),
-        Ok(_) => damaged(&slot, Damage::Misplaced),
-        Err(RecordError::Expired) => {}
-        Err(error) => damaged(&slot, Damage::Unproven(error)),
-    }
-    None
 }

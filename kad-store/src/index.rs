@@ -10,12 +10,14 @@ use std::sync::OnceLock;
 use kad_core::summary::{LEAF, Position};
 use kad_core::{Fingerprint, Key, Prefix, ReplicaClass, Segment};
 
+use crate::Entry;
+
 /// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;
 
 /// The [`mark`](kad_core::RawRecord::mark)s of all records of a store, in one tree for each replica class.
 #[derive(Debug, Default)]
-pub struct Index([Node; ReplicaClass::EACH.len()]);
+pub(crate) struct Index([Node; ReplicaClass::EACH.len()]);
 
 /// A set of records, with its fingerprint if that was computed.
 #[derive(Debug, Default)]
@@ -51,26 +53,37 @@ impl Default for Records {
 
 impl Index {
     /// Adds a record unless the index has it.
-    pub fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        let _ = self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
+    pub(crate) fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
+        self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
     }
 
     /// Removes a record if the index has it.
-    pub fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        let _ = self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
+    fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
+        self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
+    }
+
+    /// Replaces the record of a slot under this key.
+    pub(crate) fn replace(&mut self, key: Key, before: Option<Entry>, after: Option<Entry>) {
+        let [before, after] = [before, after].map(|entry| entry.map(|entry| (entry.replicas, entry.mark)));
+        if before != after {
+            if let Some((replicas, mark)) = before {
+                self.remove(key, replicas, mark);
+            }
+            if let Some((replicas, mark)) = after {
+                self.insert(key, replicas, mark);
+            }
+        }
     }
 
     /// Whether there are records of any class under a prefix.
-    #[must_use]
-    pub fn has(&self, prefix: Prefix) -> bool {
+    pub(crate) fn has(&self, prefix: Prefix) -> bool {
         ReplicaClass::EACH
             .into_iter()
             .any(|replicas| !self.marks(Segment { replicas, prefix }, 1).is_empty())
     }
 
     /// The fingerprint of the records of a segment.
-    #[must_use]
-    pub fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
+    pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
         let Some(node) = self.0[replicas as usize].under(prefix) else {
             return Fingerprint::default();
         };
@@ -84,8 +97,7 @@ impl Index {
     }
 
     /// The first 64 bits of the keys and the marks of at most `limit` records of a segment, in the order of the keys.
-    #[must_use]
-    pub fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
+    pub(crate) fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
         let mut marks = Vec::new();
         if let Some(node) = self.0[replicas as usize].under(prefix) {
             node.each_leaf(&mut |positions| {
@@ -118,11 +130,11 @@ impl Node {
         let is_new = match &mut self.records {
             Records::Leaf(positions) => match positions.binary_search(&position) {
                 Ok(_) => false,
-                Err(place) => {
+                Err(index) => {
                     if positions.len() == positions.capacity() {
                         positions.reserve_exact(LEAF_GROWTH);
                     }
-                    positions.insert(place, position);
+                    positions.insert(index, position);
                     if positions.len() > LEAF {
                         self.records = split(positions);
                     }
@@ -163,35 +175,33 @@ impl Node {
 
     /// Removes a record; returns false if the node does not have it.
     fn remove(&mut self, position: Position) -> bool {
-        let was_there = match &mut self.records {
+        let was_present = match &mut self.records {
             Records::Leaf(positions) => {
-                let place = positions.binary_search(&position);
-                place.is_ok_and(|place| positions.remove(place) == position)
+                let index = positions.binary_search(&position);
+                index.map(|index| positions.remove(index)).is_ok()
             }
             Records::Inner(inner) => {
                 let half = usize::from(position.bit(inner.bit));
-                let was_there = inner.halves[half].remove(position);
-                inner.count -= usize::from(was_there);
+                let was_present = inner.halves[half].remove(position);
+                inner.count -= usize::from(was_present);
                 if inner.count <= LEAF {
-                    self.records = Records::Leaf(
-                        inner
-                            .halves
-                            .iter()
-                            .flat_map(Self::leaf_positions)
-                            .copied()
-                            .collect(),
-                    );
+                    let mut positions = Vec::with_capacity(inner.count);
+                    self.each_leaf(&mut |leaf| {
+                        positions.extend(leaf);
+                        true
+                    });
+                    self.records = Records::Leaf(positions);
                 } else if inner.halves[half].len() == 0 {
                     *self = std::mem::take(&mut inner.halves[1 - half]);
                     return true;
                 }
-                was_there
+                was_present
             }
         };
-        if was_there {
+        if was_present {
             self.fingerprint.take();
         }
-        was_there
+        was_present
     }
 
     fn fingerprint(&self) -> Fingerprint {
@@ -225,14 +235,6 @@ impl Node {
         match &self.records {
             Records::Leaf(positions) => visit(positions),
             Records::Inner(inner) => inner.halves.iter().all(|half| half.each_leaf(visit)),
-        }
-    }
-
-    /// The positions of a leaf; empty for an inner node.
-    fn leaf_positions(&self) -> &[Position] {
-        match &self.records {
-            Records::Leaf(positions) => positions,
-            Records::Inner(_) => &[],
         }
     }
 }

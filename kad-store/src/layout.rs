@@ -1,5 +1,6 @@
 //! The encoding of keys and values. Integers are big-endian, so that encoded keys sort like slots and times.
 
+use bytes::{BufMut as _, Bytes};
 use kad_core::{Duration, Key, Kind, NodeId, ReplicaClass, Slot, Source, UnixTime};
 
 use crate::backend::SLOT;
@@ -52,20 +53,17 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 }
 
 impl Entry {
-    pub(crate) fn to_bytes(self) -> [u8; ENTRY] {
-        let mut bytes = [0; ENTRY];
-        bytes[..8].copy_from_slice(&self.expiry.as_secs().to_be_bytes());
-        bytes[8..16].copy_from_slice(&self.due.as_secs().to_be_bytes());
-        bytes[16] = if self.own.is_some() { OWN } else { 0 }
-            | if self.is_tombstone { IS_TOMBSTONE } else { 0 }
-            | (self.replicas as u8) << REPLICAS_SHIFT;
-        let lifetime = self.own.unwrap_or_default().as_secs();
-        bytes[17..21].copy_from_slice(&u32::try_from(lifetime).unwrap_or(u32::MAX).to_be_bytes());
-        // MAX_RECORD is below 2^32.
-        bytes[21..25].copy_from_slice(&(self.length as u32).to_be_bytes());
-        bytes[25..41].copy_from_slice(&self.mark.to_be_bytes());
-        bytes[41..].copy_from_slice(&self.source.to_u64().to_be_bytes());
-        bytes
+    pub(crate) fn to_bytes(self) -> Bytes {
+        let flags = (u8::from(self.own.is_some()) * OWN) | (u8::from(self.is_tombstone) * IS_TOMBSTONE);
+        let mut bytes = Vec::with_capacity(ENTRY);
+        bytes.put_u64(self.expiry.as_secs());
+        bytes.put_u64(self.due.as_secs());
+        bytes.put_u8(flags | (self.replicas as u8) << REPLICAS_SHIFT);
+        bytes.put_u32(u32::try_from(self.own.unwrap_or_default().as_secs()).unwrap_or(u32::MAX));
+        bytes.put_u32(self.length as u32); // MAX_RECORD is below 2^32.
+        bytes.put_u128(self.mark);
+        bytes.put_u64(self.source.to_u64());
+        bytes.into()
     }
 
     pub(crate) fn from_bytes(mut bytes: &[u8]) -> Result<Self, StoreError> {

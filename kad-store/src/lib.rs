@@ -44,21 +44,9 @@
 //! ```
 //!
 //! # Bounds
-//! | what | bound | at the bound |
-//! |---|---|---|
-//! | records of other nodes | [`Limits::max_records`], default 1,000,000 | evicts the record farthest from [`Limits::around`] of the address group with the most records, or answers [`Verdict::Full`](kad_core::Verdict::Full) |
-//! | their bytes | [`Limits::max_bytes`], default 1 GiB | the same |
-//! | records and bytes of one sender | [`Limits::max_records_per_source`], [`Limits::max_bytes_per_source`], default half of the above | `Full` |
-//! | providers of a key | [`Limits::max_providers_per_key`], default 256 | evicts a provider of the sender with the most, or answers `Full` |
-//! | own records and their bytes | [`Limits::max_own_records`], [`Limits::max_own_bytes`], default 1,000,000 and 1 GiB | `Full` |
-//! | records evicted by one put | [`MAX_EVICTED`](store::MAX_EVICTED), 1,024 | `Full` |
-//! | records examined for each eviction | [`MAX_LOOKED`](store::MAX_LOOKED), 1,024 | evicts one of them |
-//! | one record | [`MAX_RECORD`](kad_core::MAX_RECORD), 65,724 bytes | a larger one cannot be built |
-//! | slots changed since the last flush | [`MAX_BATCH_SLOTS`], 65,536 | [`StoreError::BatchFull`]: flush first |
-//! | bytes put since the last flush | [`MAX_BATCH_BYTES`], 64 MiB | the same |
-//! | records of a page | [`Scan::limit`], at most [`MAX_PAGE_RECORDS`], 1,024 | [`Page::next`] is the position of the next page |
-//! | bytes of a page | [`MAX_PAGE_BYTES`], 4 MiB, exceeded by at most one record | the same |
-//! | page cache of redb | `RedbConfig::cache_bytes`, default 16 MiB | reads pages again |
+//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit. [`MAX_BATCH_SLOTS`] and
+//! [`MAX_BATCH_BYTES`] bound the changes between two flushes, [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page of a
+//! scan, and `RedbConfig::cache_bytes` the page cache of redb.
 //!
 //! # Features
 //! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an [`AsyncBackend`].
@@ -72,7 +60,7 @@ pub mod answer;
 pub mod backend;
 pub mod conformance;
 mod error;
-pub mod index;
+mod index;
 mod layout;
 mod memory;
 mod reader;
@@ -87,7 +75,6 @@ mod tables;
 pub use self::backend::Blocking;
 pub use self::backend::{AsyncBackend, Backend, Change, Pair, Table};
 pub use self::error::StoreError;
-pub use self::index::Index;
 pub use self::memory::MemoryBackend;
 pub use self::reader::{EntryPage, Reader};
 pub use self::record::{Entry, EvictionStats, Limits, Put, StoredRecord, Usage};

@@ -1,9 +1,7 @@
 //! The backend in memory, for tests, simulations and nodes without a disk.
 
-use std::borrow::Borrow;
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
@@ -17,72 +15,49 @@ use crate::{Backend, Change, Pair, StoreError, Table};
 #[derive(Debug, Default)]
 pub struct MemoryBackend(RwLock<[BTreeMap<Key, Bytes>; Table::ALL.len()]>);
 
-/// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer.
-#[derive(Debug, Clone, Copy)]
-struct Key {
-    length: u8,
-    bytes: [u8; TIMED],
-}
+/// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer. Its bytes are padded
+/// with zeros and followed by their number, so keys sort like the original bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Key([u8; TIMED], u8);
 
-impl From<&[u8]> for Key {
-    /// # Panics
-    /// If the key is longer than [`TIMED`] bytes, which no key of a store is.
-    fn from(key: &[u8]) -> Self {
-        let mut bytes = [0; TIMED];
-        bytes[..key.len()].copy_from_slice(key);
-        let length = key.len() as u8;
-        Self { length, bytes }
+impl Key {
+    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED`] bytes.
+    fn new(key: &[u8]) -> Self {
+        let (mut bytes, length) = ([0; TIMED], key.len().min(TIMED));
+        bytes[..length].copy_from_slice(&key[..length]);
+        Self(bytes, key.len().min(TIMED + 1) as u8)
+    }
+
+    fn to_bytes(self) -> Bytes {
+        Bytes::copy_from_slice(&self.0[..self.1.into()])
     }
 }
-
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        &self.bytes[..self.length.into()]
-    }
-}
-
-impl Ord for Key {
-    fn cmp(&self, other: &Self) -> Ordering {
-        Borrow::<[u8]>::borrow(self).cmp(other.borrow())
-    }
-}
-
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Key {}
 
 impl Backend for MemoryBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let table = &tables[table as usize];
-        Ok(keys.iter().map(|&key| table.get(key).cloned()).collect())
+        Ok(keys
+            .iter()
+            .map(|key| table.get(&Key::new(key)).cloned())
+            .collect())
     }
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         let tables = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let bounds = (Bound::Included(range.start), Bound::Excluded(range.end));
-        let pairs = tables[table as usize].range::<[u8], _>(bounds);
-        let pairs = pairs.map(|(key, value)| (Bytes::copy_from_slice(key.borrow()), value.clone()));
+        let pairs = tables[table as usize].range(Key::new(range.start)..Key::new(range.end));
+        let pairs = pairs.map(|(key, value)| (key.to_bytes(), value.clone()));
         Ok(pairs.take(limit).collect())
     }
 
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
         let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for Change { table, key, value } in changes {
+            assert!(key.len() <= TIMED, "no key of a store is longer");
             let table = &mut tables[*table as usize];
             match value {
-                Some(value) => table.insert(Key::from(&key[..]), value.clone()),
-                None => table.remove(&key[..]),
+                Some(value) => table.insert(Key::new(key), value.clone()),
+                None => table.remove(&Key::new(key)),
             };
         }
         Ok(())

@@ -1,13 +1,14 @@
 //! Reading a store from any thread, while it is written.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use kad_core::summary::MAX_PREFIX_BITS;
 use kad_core::{Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
 
+use crate::index::Index;
 use crate::tables::Tables;
-use crate::{Entry, Index, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
+use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
 /// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
 /// with [`StoreError::Closed`].
@@ -32,19 +33,16 @@ impl Reader {
     /// [`StoreError::Corrupt`] if the record is damaged, and errors of the backend.
     pub fn get(&self, slot: &Slot) -> Result<Option<StoredRecord>, StoreError> {
         let tables = self.0.tables()?;
-        let held = match self.may_hold(slot.key) {
-            true => tables.held(slot)?,
-            false => None,
+        if !self.may_hold(slot.key) {
+            return Ok(None);
+        }
+        let key = slot.key;
+        let damaged = || StoreError::Corrupt {
+            what: format!("the record under the key {key} differs from what was written"),
         };
-        let record = held.map(|held| {
-            held.into_stored(*slot).ok_or_else(|| StoreError::Corrupt {
-                what: format!(
-                    "the record under the key {} differs from what was written",
-                    slot.key
-                ),
-            })
-        });
-        record.transpose()
+        let held = tables.held(slot)?;
+        held.map(|held| held.into_stored(*slot).ok_or_else(damaged))
+            .transpose()
     }
 
     /// Returns a page of the records that match the scan, in the order of their slots. The page lists the slots of
@@ -149,6 +147,10 @@ impl Shared {
 
     fn index(&self) -> RwLockReadGuard<'_, Index> {
         self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
+        self.index.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn may_hold(&self, key: Key) -> bool {

@@ -54,7 +54,7 @@ pub struct StoredRecord {
 impl StoredRecord {
     /// The record with an expiry that is valid at `now`.
     ///
-    /// The bytes of immutable values have no dates, so the expiry is what this node noted. It may be in the past, as
+    /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the past, as
     /// own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it becomes
     /// an hour from now, which lasts until the value is republished.
     #[must_use]
@@ -62,26 +62,11 @@ impl StoredRecord {
         let Self { slot, raw, own, .. } = self;
         let has_ended = is_pinned(slot.kind, own) && raw.expiry() <= now;
         let is_ahead = slot.kind == Kind::Immutable && raw.expiry() > now + max_lifetime;
-        if !has_ended && !is_ahead {
-            return raw;
+        match has_ended || is_ahead {
+            true => raw.with_expiry(now + FALLBACK_LIFETIME.min(max_lifetime)),
+            false => raw,
         }
-        let expiry = now + FALLBACK_LIFETIME.min(max_lifetime);
-        // The bytes were parsed before.
-        RawRecord::parse(raw.as_bytes().clone(), expiry).unwrap_or(raw)
     }
-}
-
-/// The limit because of which a record was refused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LimitReached {
-    /// That of own records.
-    Own,
-    /// That of its sender.
-    Sender,
-    /// That of providers of its key.
-    Key,
-    /// That of the whole store.
-    Store,
 }
 
 /// The metadata of a stored record.
@@ -105,7 +90,7 @@ pub struct Entry {
     pub source: Source,
 }
 
-/// The remaining lifetime of an immutable value whose noted expiry is invalid.
+/// The remaining lifetime of an immutable value whose recorded expiry is invalid.
 const FALLBACK_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Whether a record stays until it is removed, whatever its expiry: own immutable values do.
@@ -121,7 +106,7 @@ pub struct Limits {
     /// `max_bytes`. Besides its bytes, a record takes about 700 bytes of memory in the memory backend, and in redb 2
     /// KiB of the file and 70 bytes of memory.
     pub max_records: u64,
-    /// Bytes of the records of other nodes. Default 1 GiB, which a node that leaves hands over in minutes. The file of
+    /// Bytes of the records of other nodes. Default 1 GiB, which a leaving node hands off in minutes. The file of
     /// redb is up to three times as large, because it rounds record sizes up to powers of two and reuses pages late.
     pub max_bytes: u64,
     /// Records from one sender. Default 500,000, half of `max_records`, so that no sender fills the store alone. Does
@@ -181,22 +166,4 @@ pub struct EvictionStats {
     pub full_key: u64,
     /// Own records refused because they had reached their limit.
     pub full_own: u64,
-}
-
-impl EvictionStats {
-    pub(crate) const fn note_refused(&mut self, limit: LimitReached) {
-        match limit {
-            LimitReached::Own => self.full_own += 1,
-            LimitReached::Sender => self.full_source += 1,
-            LimitReached::Key => self.full_key += 1,
-            LimitReached::Store => self.full_store += 1,
-        }
-    }
-
-    pub(crate) const fn note_evicted(&mut self, for_the_same_key: bool) {
-        match for_the_same_key {
-            true => self.displaced += 1,
-            false => self.evicted += 1,
-        }
-    }
 }

@@ -18,14 +18,14 @@ use kad_core::{RawRecord, Record, Slot, Source, UnixTime, Verdict};
 pub use self::eviction::{MAX_EVICTED, MAX_LOOKED, MAX_LOOKED_IN_ALL};
 use self::totals::Totals;
 use crate::backend::SLOT;
+use crate::index::Index;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::reader::Shared;
 use crate::record::is_pinned;
 use crate::scan::LAST_SLOT;
 use crate::tables::{Held, Tables};
 use crate::{
-    Backend, Change, Entry, EvictionStats, Index, Limits, MemoryBackend, Put, Reader, Scan, StoreError,
-    Table, Usage,
+    Backend, Change, Entry, EvictionStats, Limits, MemoryBackend, Put, Reader, Scan, StoreError, Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
@@ -69,9 +69,9 @@ pub struct Store {
     uncertain: BTreeMap<Slot, Option<Entry>>,
 }
 
-#[doc(hidden)]
 /// A replacement for [`judge`], for tests with nodes that break the rules. It receives the stored record, the new one
 /// and the expected version.
+#[doc(hidden)]
 pub type Judge = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
 /// A slot that was changed since the last flush.
@@ -125,7 +125,7 @@ impl Store {
     /// An empty store in memory.
     #[must_use]
     pub fn in_memory(limits: Limits) -> Self {
-        Self::open(MemoryBackend::default(), limits).expect("memory can be read")
+        Self::open(MemoryBackend::default(), limits).expect("reading a memory backend cannot fail")
     }
 
     /// Replaces [`judge`] by another rule.
@@ -169,17 +169,13 @@ impl Store {
         let verdict = (self.judge)(held_raw, put.record, put.expected);
         let held_own = held.as_ref().and_then(|held| held.entry.own);
         let own = put.own.max(held_own);
+        let changes_owner = verdict == Verdict::Unchanged && own.is_some() != held_own.is_some();
         let mut victims = Vec::new();
-        if verdict == Verdict::Stored
-            || (verdict == Verdict::Unchanged && own.is_some() != held_own.is_some())
-        {
-            match self.victims_for(&put, held.as_ref(), own.is_some())? {
-                Ok(found) => victims = found,
-                Err(limit) => {
-                    self.eviction_stats.note_refused(limit);
-                    return Ok(Verdict::Full);
-                }
-            }
+        if verdict == Verdict::Stored || changes_owner {
+            victims = match self.victims_for(&put, held.as_ref(), own.is_some()) {
+                Ok(victims) => victims,
+                Err(refusal) => return self.refuse(refusal),
+            };
         }
         let raw = match (verdict, held_raw) {
             (Verdict::Stored, _) => copy_of(put.record)?,
@@ -197,24 +193,30 @@ impl Store {
             None => self.sender(&put, held.as_ref()),
         };
         let before = held.map(|held| held.entry);
-        let differs = |held: Entry| {
-            verdict == Verdict::Stored || (held.due, held.own, held.source) != (due, own, source)
-        };
-        if before.is_none_or(differs) {
-            let entry = Entry {
-                expiry: raw.expiry(),
-                due,
-                own,
-                is_tombstone: raw.is_tombstone(),
-                replicas: raw.content().replicas(),
-                length: raw.as_bytes().len() as u64,
-                mark: before
-                    .filter(|_| !is_rewritten)
-                    .map_or_else(|| raw.mark(), |held| held.mark),
-                source,
-            };
-            self.insert(slot, (entry, raw), before, is_rewritten, victims)?;
+        let is_same = |old: Entry| (old.due, old.own, old.source) == (due, own, source);
+        if verdict != Verdict::Stored && before.is_some_and(is_same) {
+            return Ok(verdict);
         }
+        let (length, unchanged) = (raw.as_bytes().len(), before.filter(|_| !is_rewritten));
+        let entry = Entry {
+            expiry: raw.expiry(),
+            due,
+            own,
+            is_tombstone: raw.is_tombstone(),
+            replicas: raw.replicas(),
+            length: length as u64,
+            mark: unchanged.map_or_else(|| raw.mark(), |old| old.mark),
+            source,
+        };
+        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
+        for (victim, entry) in victims {
+            match victim.key == slot.key {
+                true => self.eviction_stats.displaced += 1,
+                false => self.eviction_stats.evicted += 1,
+            }
+            self.delete(victim, entry);
+        }
+        self.change(slot, before, Some((entry, raw)), is_rewritten);
         Ok(verdict)
     }
 
@@ -290,14 +292,16 @@ impl Store {
         let committed = self.tables.0.commit(&self.to_commit());
         self.by_expiry.clear();
         self.bytes = 0;
-        let changes = std::mem::take(&mut self.changes).into_iter();
-        match &committed {
-            Ok(()) => self.reindex(changes.map(|(slot, changed)| (slot, changed.before, changed.entry()))),
-            Err(_) => {
-                for (slot, changed) in changes {
-                    self.totals.replace(slot.key, changed.entry(), changed.before);
-                    self.uncertain.insert(slot, changed.before);
-                }
+        let changes = std::mem::take(&mut self.changes);
+        if committed.is_ok() {
+            let mut index = self.shared.index_mut();
+            for (slot, changed) in &changes {
+                index.replace(slot.key, changed.before, changed.entry());
+            }
+        } else {
+            for (slot, changed) in changes {
+                self.totals.replace(slot.key, changed.entry(), changed.before);
+                self.uncertain.insert(slot, changed.before);
             }
         }
         committed
@@ -344,59 +348,33 @@ impl Store {
             let key = slot_to_bytes(slot);
             let (before, after) = (changed.before, changed.entry());
             let expiry = |entry: Entry| (!is_pinned(slot.kind, entry.own)).then_some(entry.expiry);
+            let due = |entry: Entry| entry.due;
             let times = [
                 (Table::ByExpiry, before.and_then(expiry), after.and_then(expiry)),
-                (
-                    Table::ByDue,
-                    before.map(|entry| entry.due),
-                    after.map(|entry| entry.due),
-                ),
+                (Table::ByDue, before.map(due), after.map(due)),
             ];
+            let mut push = |table, key: &[u8], value| {
+                let key = Bytes::copy_from_slice(key);
+                all.push(Change { table, key, value });
+            };
             for (table, before, after) in times.into_iter().filter(|(_, before, after)| before != after) {
-                let mut change = |time, value| {
-                    let key = Bytes::copy_from_slice(&timed_to_bytes(time, &key));
-                    all.push(Change { table, key, value });
-                };
-                before.into_iter().for_each(|time| change(time, None));
-                after
-                    .into_iter()
-                    .for_each(|time| change(time, Some(Bytes::new())));
+                if let Some(time) = before {
+                    push(table, &timed_to_bytes(time, &key), None);
+                }
+                if let Some(time) = after {
+                    push(table, &timed_to_bytes(time, &key), Some(Bytes::new()));
+                }
             }
             if before.is_none() && after.is_none() {
                 continue;
             }
-            let key = Bytes::copy_from_slice(&key);
-            all.push(Change {
-                table: Table::Entries,
-                key: key.clone(),
-                value: after.map(|entry| Bytes::copy_from_slice(&entry.to_bytes())),
-            });
+            push(Table::Entries, &key, after.map(Entry::to_bytes));
             if changed.is_rewritten {
-                all.push(Change {
-                    table: Table::Bodies,
-                    key,
-                    value: changed.after.as_ref().map(|(_, raw)| raw.as_bytes().clone()),
-                });
+                let body = changed.after.as_ref().map(|(_, raw)| raw.as_bytes().clone());
+                push(Table::Bodies, &key, body);
             }
         }
         all
-    }
-
-    /// Updates the index, from the previous and the new metadata of each slot.
-    fn reindex(&self, changes: impl Iterator<Item = (Slot, Option<Entry>, Option<Entry>)>) {
-        let mut index = self.shared.index.write().unwrap_or_else(PoisonError::into_inner);
-        for (slot, before, after) in changes {
-            let [before, after] =
-                [before, after].map(|entry| entry.map(|entry| (entry.replicas, entry.mark)));
-            if before != after {
-                if let Some((replicas, mark)) = before {
-                    index.remove(slot.key, replicas, mark);
-                }
-                if let Some((replicas, mark)) = after {
-                    index.insert(slot.key, replicas, mark);
-                }
-            }
-        }
     }
 
     /// Reads which changes of a failed commit were applied.
@@ -406,14 +384,11 @@ impl Store {
         }
         let slots: Vec<Slot> = self.uncertain.keys().copied().collect();
         let entries = self.tables.entries(&slots)?;
-        let changes = std::mem::take(&mut self.uncertain).into_iter().zip(entries);
-        let changes: Vec<_> = changes
-            .map(|((slot, before), after)| (slot, before, after))
-            .collect();
-        for (slot, before, after) in &changes {
-            self.totals.replace(slot.key, *before, *after);
+        let mut index = self.shared.index_mut();
+        for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries) {
+            self.totals.replace(slot.key, before, after);
+            index.replace(slot.key, before, after);
         }
-        self.reindex(changes.into_iter());
         Ok(())
     }
 
@@ -460,60 +435,35 @@ impl Store {
         }
     }
 
-    /// Inserts a record, and deletes its victims. `held` is the current metadata of the slot.
-    fn insert(
+    /// Changes a slot whose current entry is `old`, until the next flush.
+    fn change(
         &mut self,
         slot: Slot,
-        (entry, raw): (Entry, RawRecord),
-        held: Option<Entry>,
+        old: Option<Entry>,
+        new: Option<(Entry, RawRecord)>,
         is_rewritten: bool,
-        victims: Vec<(Slot, Entry)>,
-    ) -> Result<(), StoreError> {
-        let bytes = raw.as_bytes().len();
-        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), bytes)?;
-        for (victim, entry) in victims {
-            self.eviction_stats.note_evicted(victim.key == slot.key);
-            self.delete(victim, entry);
+    ) {
+        let changed = self.changes.entry(slot).or_insert(Changed {
+            before: old,
+            after: None,
+            is_rewritten,
+        });
+        changed.is_rewritten |= is_rewritten;
+        if let Some((entry, raw)) = std::mem::replace(&mut changed.after, new) {
+            self.by_expiry.remove(&(entry.expiry, slot));
+            self.bytes -= raw.as_bytes().len();
         }
-        self.totals.replace(slot.key, held, Some(entry));
-        let (before, was_rewritten) = match self.take(&slot) {
-            Some(changed) => (changed.before, changed.is_rewritten),
-            None => (held, false),
-        };
-        self.bytes += bytes;
-        if !is_pinned(slot.kind, entry.own) {
-            self.by_expiry.insert((entry.expiry, slot));
+        if let Some((entry, raw)) = &changed.after {
+            self.bytes += raw.as_bytes().len();
+            if !is_pinned(slot.kind, entry.own) {
+                self.by_expiry.insert((entry.expiry, slot));
+            }
         }
-        let changed = Changed {
-            before,
-            after: Some((entry, raw)),
-            is_rewritten: is_rewritten || was_rewritten,
-        };
-        self.changes.insert(slot, changed);
-        Ok(())
+        self.totals.replace(slot.key, old, changed.entry());
     }
 
     fn delete(&mut self, slot: Slot, entry: Entry) {
-        let before = match self.take(&slot) {
-            Some(changed) => changed.before,
-            None => Some(entry),
-        };
-        self.totals.replace(slot.key, Some(entry), None);
-        let changed = Changed {
-            before,
-            after: None,
-            is_rewritten: true,
-        };
-        self.changes.insert(slot, changed);
-    }
-
-    fn take(&mut self, slot: &Slot) -> Option<Changed> {
-        let changed = self.changes.remove(slot)?;
-        if let Some((entry, raw)) = &changed.after {
-            self.by_expiry.remove(&(entry.expiry, *slot));
-            self.bytes -= raw.as_bytes().len();
-        }
-        Some(changed)
+        self.change(slot, Some(entry), None, true);
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kad_core::{
     Announcement, FindValue, Found, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules,
-    StoreReply, UnixTime, Want,
+    StoreOp, StoreReply, UnixTime, Want,
 };
 use kad_store::answer::{self, Damage};
 use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
@@ -61,9 +61,15 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
         after,
         want: Want::Record,
     };
-    let reply = answer::found(reader, &rules(), &ask, now, |_, damage| {
-        assert_eq!(damage, Damage::Unreadable);
-    });
+    let reply = answer::read(
+        reader,
+        &StoreOp::Get { query: ask },
+        &rules(),
+        now,
+        |_, damage| {
+            assert_eq!(damage, Damage::Unreadable);
+        },
+    );
     let StoreReply::Found { found, next } = reply.unwrap() else {
         panic!("another reply");
     };

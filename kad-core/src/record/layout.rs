@@ -171,10 +171,15 @@ impl RawRecord {
         Self::parse(bytes.into(), announcement.expiry)
     }
 
-    pub(super) fn with_expiry(&self, expiry: UnixTime) -> Self {
-        Self {
-            bytes: self.bytes.clone(),
-            expiry,
+    /// The same bytes with another expiry. Signed records contain theirs, and are returned unchanged.
+    #[must_use]
+    pub fn with_expiry(&self, expiry: UnixTime) -> Self {
+        match self.kind() {
+            Kind::Immutable => Self {
+                expiry,
+                ..self.clone()
+            },
+            Kind::Mutable | Kind::Provider => self.clone(),
         }
     }
 

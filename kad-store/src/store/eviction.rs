@@ -5,11 +5,10 @@
 //! ([`Shares`](kad_core::Shares)) the record farthest from the node, which most likely has copies on other nodes. So an
 //! attacker cannot push a group below its even share, whatever the number and the keys of its records.
 
-use kad_core::{Key, Kind, NodeId, Slot, Source};
+use kad_core::{Kind, NodeId, Prefix, Slot, Source, Verdict};
 
 use super::Store;
 use super::providers::{Provider, next_evicted};
-use crate::record::LimitReached;
 use crate::tables::Held;
 use crate::{Entry, Put, Scan, StoreError, Usage};
 
@@ -24,55 +23,70 @@ pub const MAX_LOOKED: usize = 1024;
 pub const MAX_LOOKED_IN_ALL: usize = 16 * MAX_LOOKED;
 
 /// Records to evict.
-pub(super) type Victims = Vec<(Slot, Entry)>;
+type Victims = Vec<(Slot, Entry)>;
+
+/// Why a record cannot be stored: the limit that is reached, or an error.
+pub(super) enum Refusal {
+    OwnLimit,
+    SenderLimit,
+    KeyLimit,
+    StoreLimit,
+    Error(StoreError),
+}
+
+impl From<StoreError> for Refusal {
+    fn from(error: StoreError) -> Self {
+        Self::Error(error)
+    }
+}
 
 impl Store {
-    /// The records to evict for a new one, or the limit that refuses it. `own` is whether it will be an own record.
+    /// The records to evict for a new one. `own` is whether it will be an own record.
     pub(super) fn victims_for(
         &mut self,
         put: &Put<'_>,
         held: Option<&Held>,
         own: bool,
-    ) -> Result<Result<Victims, LimitReached>, StoreError> {
+    ) -> Result<Victims, Refusal> {
         let (slot, bytes) = (put.record.slot(), put.record.as_bytes().len() as u64);
-        let limits = self.limits;
         // A record that replaces one under the same limits adds only the difference in size.
-        let more = match held
-            .map(|held| held.entry)
-            .filter(|held| held.own.is_some() == own)
-        {
-            Some(held) => Usage {
-                records: 0,
-                bytes: bytes.saturating_sub(held.length),
-            },
-            None => Usage { records: 1, bytes },
+        let replaced = held.filter(|held| held.entry.own.is_some() == own);
+        let more = Usage {
+            records: replaced.is_none().into(),
+            bytes: bytes.saturating_sub(replaced.map_or(0, |held| held.entry.length)),
         };
         if own {
-            let fits = fits(
-                self.totals.own(),
-                more,
-                limits.max_own_records,
-                limits.max_own_bytes,
-            );
-            return Ok(if fits {
-                Ok(Vec::new())
-            } else {
-                Err(LimitReached::Own)
-            });
+            let (max_records, max_bytes) = (self.limits.max_own_records, self.limits.max_own_bytes);
+            let fits = fits(self.totals.own(), more, max_records, max_bytes);
+            return fits.then(Vec::new).ok_or(Refusal::OwnLimit);
         }
         let mut victims = Vec::new();
         if held.is_none() && slot.kind == Kind::Provider {
-            match self.provider_next_evicted(put)? {
-                Ok(provider) => victims.extend(provider),
-                Err(limit) => return Ok(Err(limit)),
-            }
+            victims.extend(self.provider_to_evict(put)?);
         }
         let source = self.sender(put, held);
         let is_moved = held.is_some_and(|held| held.entry.source != source);
         if !is_moved && !self.may_send(source, more, &victims) {
-            return Ok(Err(LimitReached::Sender));
+            return Err(Refusal::SenderLimit);
         }
-        self.evict(&slot, source, more, victims)
+        let found = self.find_victims(&slot, source, more, &mut victims);
+        // They are evicted later, and only if enough were found.
+        for (victim, entry) in &victims {
+            self.totals.replace(victim.key, None, Some(*entry));
+        }
+        found.map(|()| victims)
+    }
+
+    /// Counts a refusal, and returns the result of its put.
+    pub(super) fn refuse(&mut self, refusal: Refusal) -> Result<Verdict, StoreError> {
+        match refusal {
+            Refusal::OwnLimit => self.eviction_stats.full_own += 1,
+            Refusal::SenderLimit => self.eviction_stats.full_source += 1,
+            Refusal::KeyLimit => self.eviction_stats.full_key += 1,
+            Refusal::StoreLimit => self.eviction_stats.full_store += 1,
+            Refusal::Error(error) => return Err(error),
+        }
+        Ok(Verdict::Full)
     }
 
     /// The sender that a record of another node counts for: its author if that sent it, otherwise the first sender of
@@ -102,115 +116,76 @@ impl Store {
             records: usage.records.saturating_sub(1),
             bytes: usage.bytes.saturating_sub(victim.length),
         });
-        let limits = &self.limits;
-        source.is_unknown()
-            || fits(
-                usage,
-                more,
-                limits.max_records_per_source,
-                limits.max_bytes_per_source,
-            )
+        let (max_records, max_bytes) = (
+            self.limits.max_records_per_source,
+            self.limits.max_bytes_per_source,
+        );
+        source.is_unknown() || fits(usage, more, max_records, max_bytes)
     }
 
-    /// Adds to `victims` until `more` fits.
-    fn evict(
-        &mut self,
-        slot: &Slot,
-        source: Source,
-        more: Usage,
-        mut victims: Victims,
-    ) -> Result<Result<Victims, LimitReached>, StoreError> {
-        let held = self.totals.others();
-        // A store beyond lowered limits must not grow, but a put need not shrink it either.
-        let most = Usage {
-            records: self.limits.max_records.max(held.records),
-            bytes: self.limits.max_bytes.max(held.bytes),
-        };
-        // Leave the victims out of the totals while others are searched. They are evicted only if enough are found.
-        for (victim, entry) in &victims {
-            self.totals.replace(victim.key, Some(*entry), None);
-        }
-        let fits = self.find_victims(slot, source, more, most, &mut victims);
-        for (victim, entry) in &victims {
-            self.totals.replace(victim.key, None, Some(*entry));
-        }
-        Ok(if fits? {
-            Ok(victims)
-        } else {
-            Err(LimitReached::Store)
-        })
-    }
-
-    /// Adds to `victims` until `more` fits into `most`, and subtracts them from the totals. Returns whether it fits.
+    /// Adds to `victims` until `more` fits into the store. Subtracts all victims from the totals, also if it fails.
     fn find_victims(
         &mut self,
         slot: &Slot,
         source: Source,
         more: Usage,
-        most: Usage,
         victims: &mut Victims,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<(), Refusal> {
+        // A store beyond lowered limits must not grow, but a put need not shrink it either.
+        let max_records = self.limits.max_records.max(self.totals.others().records);
+        let max_bytes = self.limits.max_bytes.max(self.totals.others().bytes);
+        for (victim, entry) in victims.iter() {
+            self.totals.replace(victim.key, Some(*entry), None);
+        }
         let mut budget = MAX_LOOKED_IN_ALL;
         for _ in 0..=MAX_EVICTED {
-            let left = self.totals.others();
-            if fits(left, more, most.records, most.bytes) {
-                return Ok(true);
+            let usage = self.totals.others();
+            if fits(usage, more, max_records, max_bytes) {
+                return Ok(());
             }
-            let missing = match more.records > 0 && left.records + more.records > most.records {
+            let missing = match more.records > 0 && usage.records + more.records > max_records {
                 true => more,
                 false => Usage { records: 0, ..more },
             };
-            let victim =
-                (self.limits.around).and_then(|_| self.totals.next_evicted(source, slot.key, missing));
-            let Some((sender, distance)) = victim else {
-                return Ok(false);
-            };
-            let Some((victim, entry)) = self.record_at(distance, sender, &mut budget, |held| {
-                held != slot && victims.iter().all(|(victim, _)| victim != held)
-            })?
-            else {
-                return Ok(false);
-            };
+            let next = (self.limits.around).and_then(|_| self.totals.next_evicted(source, slot.key, missing));
+            let (sender, prefix) = next.ok_or(Refusal::StoreLimit)?;
+            let is_free = |other: &Slot| other != slot && victims.iter().all(|(victim, _)| victim != other);
+            let (victim, entry) = self.record_to_evict(prefix, sender, &mut budget, is_free)?;
             self.totals.replace(victim.key, Some(entry), None);
             victims.push((victim, entry));
         }
-        Ok(false)
+        Err(Refusal::StoreLimit)
     }
 
-    /// The record from this sender at this distance that expires first. If too many others have the same distance, it
+    /// The record from this sender under this prefix that expires first. If too many others have the same prefix, it
     /// may be one of these. `budget` is the number of records that may still be examined.
-    fn record_at(
+    fn record_to_evict(
         &self,
-        distance: u64,
+        prefix: Prefix,
         sender: Source,
         budget: &mut usize,
         is_free: impl Fn(&Slot) -> bool,
-    ) -> Result<Option<(Slot, Entry)>, StoreError> {
-        let first = self.totals.distance(Key::from_limbs([distance, 0, 0, 0]));
-        let keys = kad_core::Prefix::new(first, 64);
-        let held = self.entries(Scan::keys(keys.first(), keys.last(), 1));
-        let held: Vec<_> = held.take(MAX_LOOKED.min(*budget)).collect::<Result<_, _>>()?;
-        *budget -= held.len();
-        let has_removed = held.iter().any(|(_, entry)| entry.is_none());
-        let held = held.into_iter().filter_map(|(slot, entry)| Some((slot, entry?)));
-        let free = held.filter(|(slot, entry)| entry.own.is_none() && is_free(slot));
+    ) -> Result<(Slot, Entry), Refusal> {
+        let entries = self.entries(Scan::keys(prefix.first(), prefix.last(), 1));
+        let entries: Vec<_> = entries.take(MAX_LOOKED.min(*budget)).collect::<Result<_, _>>()?;
+        *budget -= entries.len();
+        let has_removed = entries.iter().any(|(_, entry)| entry.is_none());
+        let free = of_other_nodes(entries).filter(|(slot, _)| is_free(slot));
         match free.min_by_key(|(slot, entry)| (entry.source != sender, entry.expiry, *slot)) {
             // The records examined were removed since the last flush, and others may follow them.
-            None if has_removed => Err(StoreError::BatchFull),
-            found => Ok(found),
+            None if has_removed => Err(StoreError::BatchFull.into()),
+            found => found.ok_or(Refusal::StoreLimit),
         }
     }
 
     /// The provider to evict for one more under the same key, if the key is full.
-    fn provider_next_evicted(
-        &self,
-        put: &Put<'_>,
-    ) -> Result<Result<Option<(Slot, Entry)>, LimitReached>, StoreError> {
-        let slot = &put.record.slot();
-        let full = self.limits.max_providers_per_key as usize;
-        let held = self.providers(slot, full)?;
-        if held.len() < full {
-            return Ok(Ok(None));
+    fn provider_to_evict(&self, put: &Put<'_>) -> Result<Option<(Slot, Entry)>, Refusal> {
+        let (slot, max) = (put.record.slot(), self.limits.max_providers_per_key as usize);
+        // There may be more than `max` after the limit was lowered.
+        let entries = self.entries(Scan::slots_of(slot.key, slot.kind, None, max.saturating_add(1)));
+        let stored: Victims = of_other_nodes(entries.collect::<Result<_, _>>()?).collect();
+        if stored.len() < max {
+            return Ok(None);
         }
         let provider = |(slot, entry): &(Slot, Entry)| Provider {
             id: slot.provider,
@@ -222,28 +197,17 @@ impl Store {
             source: put.source,
             has_withdrawn: put.record.is_tombstone(),
         };
-        let victim = next_evicted(slot.key, new, held.iter().map(provider));
-        let victim = victim.and_then(|victim| held.get(victim));
-        Ok(victim.map(|victim| Some(*victim)).ok_or(LimitReached::Key))
+        let victim = next_evicted(slot.key, new, stored.iter().map(provider));
+        Ok(Some(stored[victim.ok_or(Refusal::KeyLimit)?]))
     }
+}
 
-    /// The providers under the key of a slot that other nodes sent. There may be more than `expected` after limits were
-    /// lowered.
-    fn providers(&self, slot: &Slot, expected: usize) -> Result<Victims, StoreError> {
-        let held = self.entries(Scan::slots_of(
-            slot.key,
-            slot.kind,
-            None,
-            expected.saturating_add(1),
-        ));
-        let others = held.filter_map(|item| match item {
-            Ok((slot, entry)) => entry
-                .filter(|entry| entry.own.is_none())
-                .map(|entry| Ok((slot, entry))),
-            Err(error) => Some(Err(error)),
-        });
-        others.collect()
-    }
+/// Leaves out removed and own records.
+fn of_other_nodes(entries: Vec<(Slot, Option<Entry>)>) -> impl Iterator<Item = (Slot, Entry)> {
+    let present = entries
+        .into_iter()
+        .filter_map(|(slot, entry)| Some((slot, entry?)));
+    present.filter(|(_, entry)| entry.own.is_none())
 }
 
 /// Whether `more` fits within limits. Nothing more always fits, even if `usage` exceeds lowered limits.

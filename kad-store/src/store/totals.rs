@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use kad_core::{Key, NodeId, Shares, Source};
+use kad_core::summary::MAX_PREFIX_BITS;
+use kad_core::{Key, NodeId, Prefix, Shares, Source};
 
 use crate::{Entry, Usage};
 
@@ -37,10 +38,8 @@ impl Totals {
         }
         self.records.add(record.source, 1);
         self.bytes.add(record.source, record.length);
-        *self
-            .distances
-            .entry((record.source, self.distance(key)))
-            .or_default() += 1;
+        let position = (record.source, self.distance(key));
+        *self.distances.entry(position).or_default() += 1;
     }
 
     /// Counts a record in place of another one.
@@ -58,11 +57,11 @@ impl Totals {
         }
         self.records.take(record.source, 1);
         self.bytes.take(record.source, record.length);
-        let place = (record.source, self.distance(key));
-        if let Some(count) = self.distances.get_mut(&place) {
+        let position = (record.source, self.distance(key));
+        if let Some(count) = self.distances.get_mut(&position) {
             *count -= 1;
             if *count == 0 {
-                self.distances.remove(&place);
+                self.distances.remove(&position);
             }
         }
     }
@@ -96,25 +95,26 @@ impl Totals {
         Usage { records, bytes }
     }
 
-    /// The sender and the distance of the record to evict for a new one from `source`: the farthest record of the
+    /// The sender and the key prefix of the record to evict for a new one from `source`: the farthest record of the
     /// sender with the largest share. If that share is no larger than the one `source` would have, the evicted record
     /// must be farther than the new one. `more` is what does not fit: records, or else bytes.
-    pub(super) fn next_evicted(&mut self, source: Source, key: Key, more: Usage) -> Option<(Source, u64)> {
+    pub(super) fn next_evicted(&mut self, source: Source, key: Key, more: Usage) -> Option<(Source, Prefix)> {
         let (shares, more) = match more.records {
             0 => (&mut self.bytes, more.bytes),
             records => (&mut self.records, records),
         };
         shares.add(source, more);
-        let most = shares.gives_way_to(source);
+        let victim = shares.gives_way_to(source);
         shares.take(source, more);
-        let (most, is_more) = most?;
-        let mut distances = self.distances.range((most, 0)..=(most, u64::MAX));
-        let ((_, farthest), _) = distances.next_back()?;
-        (is_more || *farthest > self.distance(key)).then_some((most, *farthest))
+        let (victim, has_larger_share) = victim?;
+        let mut distances = self.distances.range((victim, 0)..=(victim, u64::MAX));
+        let (&(_, farthest), _) = distances.next_back()?;
+        let prefix = Prefix::new(self.around.to_limbs()[0] ^ farthest, MAX_PREFIX_BITS);
+        (has_larger_share || farthest > self.distance(key)).then_some((victim, prefix))
     }
 
     /// The first 64 bits of the distance of a key.
-    pub(super) const fn distance(&self, key: Key) -> u64 {
-        self.around.to_key().to_limbs()[0] ^ key.to_limbs()[0]
+    const fn distance(&self, key: Key) -> u64 {
+        self.around.to_limbs()[0] ^ key.to_limbs()[0]
     }
 }

@@ -1,6 +1,6 @@
 //! The two times of a record: when it ends, and when it is due.
 
-use kad_core::{Due, Duration, Prefix, StoreReply, Verdict};
+use kad_core::{Due, Duration, Prefix, StoreOp, StoreReply, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, NOW, Samples, at};
@@ -154,7 +154,13 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             limit: 10,
             own: true,
         };
-        let reply = answer::due(&store.0.reader(), samples.rules(), &ask, now, |_, _| {});
+        let reply = answer::read(
+            &store.0.reader(),
+            &StoreOp::Due(ask),
+            samples.rules(),
+            now,
+            |_, _| {},
+        );
         let Ok(StoreReply::Due(due)) = reply else {
             panic!("{reply:?}");
         };

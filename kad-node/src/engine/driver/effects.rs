@@ -112,11 +112,11 @@ impl<T: Transport> Driver<T> {
                     .machine
                     .handle(now, Input::Store { id, reply }, &mut self.outbox);
             }
-            StoreOp::Due(asked) => {
+            StoreOp::Due(_) => {
                 let (reader, renewing) = (self.parts.reader.clone(), self.renewing(now.unix));
                 let damaged = self.damaged();
                 self.read(id, None, move || {
-                    let mut reply = answer::due(&reader, &renewing.rules, &asked, now.unix, damaged)?;
+                    let mut reply = answer::read(&reader, &op, &renewing.rules, now.unix, damaged)?;
                     if let StoreReply::Due(due) = &mut reply {
                         due.iter_mut().for_each(|due| renewing.renew(due));
                     }
