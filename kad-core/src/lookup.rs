@@ -1,6 +1,6 @@
 //! One iterative lookup: which peer to ask next on the way to a key (Kademlia paper, section 2.3).
 //!
-//! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] names the next
+//! It has no clock and sends nothing: the caller reports responses and failures, and [`Lookup::next`] returns the next
 //! peer. So a lookup can be tested against a simulated network.
 //!
 //! A lookup ends when the k nearest candidates that have neither failed nor been abandoned have answered, unless
@@ -116,7 +116,7 @@ pub struct Lookup<A> {
 struct PathState {
     /// Requests in flight that are not late; limits the parallelism.
     pending: usize,
-    /// Consecutive responses that named no nearer node.
+    /// Consecutive responses that returned no nearer node.
     idle: usize,
 }
 
@@ -130,36 +130,37 @@ impl<A: Address> Lookup<A> {
     ) -> Self {
         let paths = config.paths.clamp(1, MAX_PATHS);
         let capacity = config.results.saturating_mul(SHORTLIST_PER_RESULT);
-        let mut shortlist = Shortlist::new(local, target, capacity.max(SHORTLIST_FLOOR));
-        let mut kept = Vec::new();
+        let mut lookup = Self {
+            config: LookupConfig { paths, ..config },
+            shortlist: Shortlist::new(local, target, capacity.max(SHORTLIST_FLOOR)),
+            paths: alloc::vec![PathState::default(); paths],
+            check: PathCheck::new(),
+        };
         for (i, seed) in seeds.enumerate() {
             if config.max_paths > paths {
-                kept.push(seed.clone());
+                lookup.check.seeds.push(seed.clone());
             }
-            let cost = micros(seed.rtt.unwrap_or(config.median_rtt));
-            let hint = Hint { cost, depth: 1 };
-            shortlist.insert(seed.contact, Namers::default(), (i % paths) as u8, hint);
+            lookup.add_seed(seed, (i % paths) as u8);
         }
-        Self {
-            config: LookupConfig { paths, ..config },
-            shortlist,
-            paths: alloc::vec![PathState::default(); paths],
-            check: PathCheck::new(kept),
-        }
+        lookup
+    }
+
+    fn add_seed(&mut self, seed: Seed<A>, path: u8) {
+        let rtt = micros(seed.rtt.unwrap_or(self.config.median_rtt));
+        let hint = Hint { rtt, depth: 1 };
+        self.shortlist.insert(seed.contact, Namers::default(), path, hint);
     }
 
     /// The key that is looked up.
     #[must_use]
     pub const fn target(&self) -> Key {
-        self.shortlist.target()
+        self.shortlist.target
     }
 
-    /// Whether responses name no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
+    /// Whether responses return no nearer nodes any more, so that the nearest known ones are likely the nearest of all.
     #[must_use]
     pub fn has_converged(&self) -> bool {
-        self.paths
-            .iter()
-            .all(|path_state| path_state.idle >= self.config.parallelism)
+        self.paths.iter().all(|path| path.idle >= self.config.parallelism)
     }
 
     /// Whether a node with this id is likely one of the results, by the estimated size of the network.
@@ -171,35 +172,31 @@ impl<A: Address> Lookup<A> {
     /// Whether a peer is one of the k nearest that are known and have not failed.
     #[must_use]
     pub fn is_among_nearest(&self, id: NodeId) -> bool {
-        self.nearer(id).filter(|state| !state.is_out()).count() < self.config.results
+        self.nearer(id).count() < self.config.results
     }
 
     /// The same, not counting peers whose responses are late.
     #[must_use]
     pub fn is_among_nearest_in_time(&self, id: NodeId) -> bool {
-        let in_time = |state: &State| !state.is_out() && *state != State::Late;
-        self.nearer(id).filter(in_time).count() < self.config.results
+        let in_time = self.nearer(id).filter(|candidate| candidate.state != State::Late);
+        in_time.count() < self.config.results
     }
 
-    /// The states of the nearer candidates.
-    fn nearer(&self, id: NodeId) -> impl Iterator<Item = State> + '_ {
+    /// The live candidates that are nearer than a peer.
+    fn nearer(&self, id: NodeId) -> impl Iterator<Item = &Candidate<A>> {
         let distance = id.distance(self.target());
-        let nearer = self
-            .shortlist
-            .iter()
-            .take_while(move |candidate| candidate.distance() < distance);
-        nearer.map(|candidate| candidate.state)
+        self.shortlist
+            .live()
+            .take_while(move |candidate| candidate.distance < distance)
     }
 
-    /// How many hops away a candidate is: 1 for a seed, one more than the peer that named it for the others.
+    /// How many hops away a candidate is: 1 for a seed, one more than the peer that returned it for the others.
     #[must_use]
     pub fn depth(&self, id: NodeId) -> Option<u8> {
-        self.shortlist
-            .position(id)
-            .map(|index| self.shortlist[index].depth())
+        Some(self.shortlist.get(id)?.hint.depth)
     }
 
-    /// The next step. Call it again until it returns something else than [`Step::Ask`].
+    /// The next step. Call it again until it returns something other than [`Step::Ask`].
     #[expect(
         clippy::should_implement_trait,
         reason = "not an iterator: the next step depends on the responses"
@@ -217,29 +214,21 @@ impl<A: Address> Lookup<A> {
     }
 
     fn step(&mut self) -> Step<A> {
-        let (must_answer, may_ask) = (self.config.results, self.may_ask());
+        let mut are_paths_done = true;
         if self.paths.len() > 1 {
             // Each path confirms its share, all of them together the k nearest.
-            let mut all_answered = true;
             for path in 0..self.paths.len() {
                 let share = self.share(path);
-                let on_path = |candidate: &Candidate<A>| usize::from(candidate.path) == path;
-                match self.choose(share, share, on_path) {
-                    Choice::Ask(index) => return self.ask(index),
-                    Choice::Wait => all_answered = false,
-                    Choice::Done => {}
+                match self.choose(share, share, |candidate| usize::from(candidate.path) == path) {
+                    Step::Ask(contact) => return self.ask(contact),
+                    step => are_paths_done &= step == Step::Done,
                 }
             }
-            return match self.choose(must_answer, may_ask, |_| true) {
-                Choice::Ask(index) => self.ask(index),
-                Choice::Done if all_answered => Step::Done,
-                Choice::Done | Choice::Wait => Step::Wait,
-            };
         }
-        match self.choose(must_answer, may_ask, |_| true) {
-            Choice::Ask(index) => self.ask(index),
-            Choice::Done => Step::Done,
-            Choice::Wait => Step::Wait,
+        match self.choose(self.config.results, self.may_ask(), |_| true) {
+            Step::Ask(contact) => self.ask(contact),
+            Step::Done if are_paths_done => Step::Done,
+            Step::Done | Step::Wait => Step::Wait,
         }
     }
 
@@ -258,45 +247,38 @@ impl<A: Address> Lookup<A> {
     ///
     /// A peer cannot divert a lookup by being fast: only the `may_ask` nearest are considered, all of which are asked
     /// in the end. Round trips decide in which order.
-    fn choose(&self, must_answer: usize, may_ask: usize, among: impl Fn(&Candidate<A>) -> bool) -> Choice {
-        let (mut seen, mut all_answered) = (0, true);
-        let mut best: Option<(u64, usize)> = None;
-        for (index, candidate) in self.shortlist.iter().enumerate() {
-            if seen == may_ask {
-                break;
-            }
-            if candidate.state.is_out() || !among(candidate) {
-                continue;
-            }
-            seen += 1;
-            all_answered &= candidate.state == State::Answered || seen > must_answer;
-            if candidate.state == State::New && self.has_room(candidate) {
-                let cost = self.estimated_cost(candidate);
-                if best.is_none_or(|(lowest, _)| cost < lowest) {
-                    best = Some((cost, index));
-                }
-            }
+    fn choose(&self, must_answer: usize, may_ask: usize, among: impl Fn(&Candidate<A>) -> bool) -> Step<A> {
+        let nearest = || {
+            self.shortlist
+                .live()
+                .filter(|candidate| among(candidate))
+                .take(may_ask)
+        };
+        let ready =
+            nearest().filter(|candidate| candidate.state == State::New && self.may_send_to(candidate));
+        if let Some(best) = ready.min_by_key(|candidate| self.estimated_cost(candidate)) {
+            return self.shortlist.contact(best).map_or(Step::Wait, Step::Ask);
         }
-        match best {
-            Some((_, index)) => Choice::Ask(index),
-            None if all_answered => Choice::Done,
-            None => Choice::Wait,
+        match nearest()
+            .take(must_answer)
+            .all(|candidate| candidate.state == State::Answered)
+        {
+            true => Step::Done,
+            false => Step::Wait,
         }
     }
 
     /// The time in microseconds to reach the results through this candidate: its own round trip and, outside of the
     /// radius, those of the remaining hops: one, and one more for every five bits.
     fn estimated_cost(&self, candidate: &Candidate<A>) -> u64 {
-        let (cost, median_rtt) = (
-            u64::from(candidate.cost()),
-            u64::from(micros(self.config.median_rtt)),
-        );
-        if candidate.distance() <= self.config.result_radius {
-            return cost;
+        let rtt = u64::from(candidate.hint.rtt);
+        if candidate.distance <= self.config.result_radius {
+            return rtt;
         }
+        let median_rtt = u64::from(micros(self.config.median_rtt));
         let region = self.config.result_radius.leading_zeros();
-        let bits = region.saturating_sub(candidate.distance().leading_zeros());
-        cost + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
+        let bits = region.saturating_sub(candidate.distance.leading_zeros());
+        rtt + median_rtt + u64::from(bits) * median_rtt / BITS_PER_HOP
     }
 
     /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
@@ -307,41 +289,30 @@ impl<A: Address> Lookup<A> {
         let namer = Namers::peer(&from.address);
         let before = self.shortlist.nearest_on(path);
         let depth = namer_hint.depth.saturating_add(1);
-        // A peer names the contacts that it reaches fastest first. The estimate from here is half of its own round
+        // A peer lists the contacts that it reaches fastest first. The estimate from here is half of its own round
         // trip, and more for each later contact, up to twice the median for the last.
-        let (mut cost, step) = (namer_hint.cost / 2, micros(self.config.median_rtt) / 10);
+        let (mut rtt, step) = (namer_hint.rtt / 2, micros(self.config.median_rtt) / 10);
         for contact in closer {
-            self.shortlist.insert(contact, namer, path, Hint { cost, depth });
-            cost = cost.saturating_add(step);
+            self.shortlist.insert(contact, namer, path, Hint { rtt, depth });
+            rtt = rtt.saturating_add(step);
         }
-        let progress = match (before, self.shortlist.nearest_on(path)) {
-            (Some(before), Some(after)) => after < before,
-            (None, after) => after.is_some(),
-            (Some(_), None) => false,
-        };
+        let after = self.shortlist.nearest_on(path);
+        let progress = after.is_some_and(|after| before.is_none_or(|before| after < before));
         let path_state = &mut self.paths[usize::from(path)];
         path_state.idle = if progress { 0 } else { path_state.idle + 1 };
     }
 
     /// A request has failed. If the shortlist has another address of the peer, that one is tried next.
     pub fn on_failure(&mut self, id: NodeId) {
-        let Some(index) = self.shortlist.position(id) else {
-            return;
-        };
-        if matches!(
-            self.shortlist[index].state,
-            State::Waiting | State::Late | State::Abandoned
-        ) {
-            let next = if self.shortlist[index].drop_address() {
-                State::New
-            } else {
-                State::Failed
-            };
-            self.settle(id, next);
+        if self.settle(id, State::Failed).is_some()
+            && let Some(candidate) = self.shortlist.get_mut(id)
+            && candidate.drop_address()
+        {
+            candidate.state = State::New;
         }
     }
 
-    /// The peer cannot be dialled yet. [`next`](Self::next) names it again once another request of this lookup has
+    /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request of this lookup has
     /// ended, or after [`resume`](Self::resume). False if it was not about to be asked.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
         self.settle(id, State::Deferred).is_some()
@@ -352,39 +323,35 @@ impl<A: Address> Lookup<A> {
         self.shortlist.resume();
     }
 
-    /// The peers that named the address at which a peer is asked; none of those that have answered there.
+    /// The peers that returned the address at which a peer is asked; empty once it has answered there.
     pub(crate) fn namers(&self, id: NodeId) -> Namers {
-        let index = self.shortlist.position(id);
-        let unproven = index
-            .map(|index| &self.shortlist[index])
+        let unproven = self
+            .shortlist
+            .get(id)
             .filter(|candidate| candidate.state != State::Answered);
-        let named = unproven.and_then(Candidate::address);
-        named.map_or_else(Namers::default, |&(_, namers)| namers)
+        let address = unproven.and_then(Candidate::address);
+        address.map_or_else(Namers::default, |&(_, namers)| namers)
     }
 
-    /// The peer must not be dialled at the address that others named. It is asked once further peers name it.
+    /// The peer must not be dialled at the address that others returned. It is asked once further peers return it.
     pub(crate) fn discard_address(&mut self, id: NodeId) {
-        if self.settle(id, State::New).is_some()
-            && let Some(index) = self.shortlist.position(id)
-        {
-            self.shortlist.forget_address(index);
+        if self.settle(id, State::New).is_some() {
+            self.shortlist.remove_address(id);
         }
     }
 
     /// The peer must not be among the results, even if it answered before: it refused the record.
     pub fn exclude(&mut self, id: NodeId) {
         self.settle(id, State::Failed);
-        if let Some(index) = self.shortlist.position(id) {
-            self.shortlist[index].state = State::Failed;
+        if let Some(candidate) = self.shortlist.get_mut(id) {
+            candidate.state = State::Failed;
         }
     }
 
     /// Whether the peer has answered.
     #[must_use]
     pub fn has_answered(&self, id: NodeId) -> bool {
-        self.shortlist
-            .position(id)
-            .is_some_and(|index| self.shortlist[index].state == State::Answered)
+        self.shortlist.get(id).map(|candidate| candidate.state) == Some(State::Answered)
     }
 
     /// Whether the response of one of the nearest is overdue and may still come.
@@ -397,25 +364,18 @@ impl<A: Address> Lookup<A> {
 
     /// Whether at least as many peers have answered as are late. Fewer than four late peers do not count.
     pub(crate) fn is_mostly_answered(&self) -> bool {
-        let (mut answered, mut late) = (0, 0);
-        for candidate in self.shortlist.iter() {
-            match candidate.state {
-                State::Answered => answered += 1,
-                State::Late | State::Abandoned => late += 1,
-                State::New | State::Deferred | State::Waiting | State::Failed => {}
-            }
-        }
-        late < A_FEW || late <= answered
+        let late = self.shortlist.count(&[State::Late, State::Abandoned]);
+        late < A_FEW || late <= self.shortlist.count(&[State::Answered])
     }
 
     /// The response is late: another peer is asked as well, but the response still counts.
     pub fn on_slow(&mut self, id: NodeId) {
-        if let Some(index) = self.shortlist.position(id)
-            && self.shortlist[index].state == State::Waiting
+        if let Some(candidate) = self.shortlist.get_mut(id)
+            && candidate.state == State::Waiting
         {
-            self.shortlist[index].state = State::Late;
-            let path_state = &mut self.paths[usize::from(self.shortlist[index].path)];
-            path_state.pending = path_state.pending.saturating_sub(1);
+            candidate.state = State::Late;
+            let path = &mut self.paths[usize::from(candidate.path)];
+            path.pending = path.pending.saturating_sub(1);
         }
     }
 
@@ -423,7 +383,7 @@ impl<A: Address> Lookup<A> {
     /// are slow or dead.
     #[must_use]
     pub fn waits_for_slow_peers_only(&self) -> bool {
-        self.paths.iter().all(|path_state| path_state.pending == 0) && self.results().next().is_some()
+        self.paths.iter().all(|path| path.pending == 0) && self.results().next().is_some()
     }
 
     /// The lookup continues as if the peer were dead. A response still counts.
@@ -433,100 +393,81 @@ impl<A: Address> Lookup<A> {
 
     /// The nearest peers that have answered, nearest first, at most [`LookupConfig::results`].
     pub fn results(&self) -> impl Iterator<Item = Contact<A>> + '_ {
-        self.shortlist
-            .iter()
-            .filter(|candidate| candidate.state == State::Answered)
-            .take(self.config.results)
+        self.answered()
             .filter_map(|candidate| self.shortlist.contact(candidate))
+    }
+
+    fn answered(&self) -> impl Iterator<Item = &Candidate<A>> {
+        let answered = self
+            .shortlist
+            .iter()
+            .filter(|candidate| candidate.state == State::Answered);
+        answered.take(self.config.results)
     }
 
     /// The distances of all known peers that have not failed, nearest first, whether they were asked or not.
     pub(crate) fn nearest(&self) -> impl Iterator<Item = Distance> + '_ {
-        let left = self
-            .shortlist
-            .iter()
-            .filter(|candidate| !candidate.state.is_out());
-        left.map(Candidate::distance)
+        self.shortlist.live().map(|candidate| candidate.distance)
     }
 
     /// The number of peers that were asked or may be.
     #[must_use]
     pub fn known(&self) -> usize {
-        self.shortlist.len()
+        self.shortlist.iter().len()
     }
 
-    fn ask(&mut self, index: usize) -> Step<A> {
-        self.shortlist[index].state = State::Waiting;
-        self.paths[usize::from(self.shortlist[index].path)].pending += 1;
-        self.shortlist
-            .contact(&self.shortlist[index])
-            .map_or(Step::Wait, Step::Ask)
+    fn ask(&mut self, contact: Contact<A>) -> Step<A> {
+        if let Some(candidate) = self.shortlist.get_mut(contact.id) {
+            candidate.state = State::Waiting;
+            self.paths[usize::from(candidate.path)].pending += 1;
+        }
+        Step::Ask(contact)
     }
 
-    /// Whether a candidate may be asked now: alpha requests at once while responses bring progress, k after alpha
-    /// consecutive responses without progress, and `near` within the radius.
-    fn has_room(&self, candidate: &Candidate<A>) -> bool {
-        let path_state = self.paths[usize::from(candidate.path)];
-        let stalled = path_state.idle >= self.config.parallelism;
-        let room = if stalled {
-            self.config.results
-        } else {
-            self.config.parallelism_far
+    /// Whether the parallelism allows a request to a candidate: alpha requests at once while responses bring progress, k
+    /// after alpha consecutive responses without progress, and [`LookupConfig::parallelism_near`] within the radius.
+    fn may_send_to(&self, candidate: &Candidate<A>) -> bool {
+        let path = self.paths[usize::from(candidate.path)];
+        let limit = match path.idle >= self.config.parallelism {
+            true => self.config.results,
+            false => self.config.parallelism_far,
         };
-        path_state.pending < room
-            || (candidate.distance() <= self.config.result_radius
-                && path_state.pending < self.config.parallelism_near)
+        let is_near = candidate.distance <= self.config.result_radius;
+        path.pending < limit || (is_near && path.pending < self.config.parallelism_near)
     }
 
     /// How many of the nearest may be asked: k, and replacements for peers that are likely dead, so that these have
     /// answered by the time the others fail. An eager lookup counts all late peers and expects as many failures among
     /// the others as so far; one that is not counts half of the late peers.
     fn may_ask(&self) -> usize {
-        let (mut slow, mut out, mut answered) = (0, 0, 0);
-        for candidate in self.shortlist.iter() {
-            match candidate.state {
-                State::Late | State::Deferred => slow += 1,
-                State::Abandoned | State::Failed => out += 1,
-                State::Answered => answered += 1,
-                State::New | State::Waiting => {}
-            }
-        }
+        let slow = self.shortlist.count(&[State::Late, State::Deferred]);
         let k = self.config.results;
         if !self.config.eager {
-            return k + usize::div_ceil(slow, 2);
+            return k + slow.div_ceil(2);
         }
+        let out = self.shortlist.count(&[State::Abandoned, State::Failed]);
+        let answered = self.shortlist.count(&[State::Answered]);
         // As if half of k had answered already: the first few responses say little.
         let expected = k * out / (answered + slow + out + k / 2).max(1);
         k + slow + expected.min(k / 2)
     }
 
-    /// Ends a request in flight; `None` if there was none.
+    /// Ends a request in flight, and returns the path and the hint of its peer; `None` if there was none.
     fn settle(&mut self, id: NodeId, state: State) -> Option<(u8, Hint)> {
-        let index = self.shortlist.position(id)?;
-        let candidate = &mut self.shortlist[index];
-        let path = candidate.path;
-        let path_state = &mut self.paths[usize::from(path)];
+        let candidate = self.shortlist.get_mut(id)?;
+        let path = &mut self.paths[usize::from(candidate.path)];
         match candidate.state {
-            State::Waiting => path_state.pending = path_state.pending.saturating_sub(1),
+            State::Waiting => path.pending = path.pending.saturating_sub(1),
             State::Late | State::Abandoned => {}
             State::New | State::Deferred | State::Answered | State::Failed => return None,
         }
-        let hint = candidate.hint;
+        candidate.state = state;
+        let ended = (candidate.path, candidate.hint);
         if state != State::Deferred {
             self.shortlist.resume();
         }
-        self.shortlist[index].state = state;
-        Some((path, hint))
+        Some(ended)
     }
-}
-
-/// What to do on a path.
-enum Choice {
-    Ask(usize),
-    /// A response is missing.
-    Wait,
-    /// All that must have answered.
-    Done,
 }
 
 fn micros(duration: Duration) -> u32 {
@@ -542,12 +483,12 @@ pub(crate) const A_FEW: usize = 4;
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub const MAX_PATHS: usize = 8;
 
-/// Shortlist entries per result. With five, liars that name made-up ids next to the target push honest candidates out:
+/// Shortlist entries per result. With five, malicious peers that return made-up ids next to the target push honest candidates out:
 /// where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten
 /// (`kad-sim run adversaries --small`).
 const SHORTLIST_PER_RESULT: usize = 10;
 
-/// The least number of candidates, so that with a small k all seeds of a bootstrap fit, most of them dead.
+/// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most of them dead.
 const SHORTLIST_FLOOR: usize = crate::MAX_SEEDS;
 
 #[cfg(test)]

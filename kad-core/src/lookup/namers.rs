@@ -1,10 +1,10 @@
-//! The peers that named an address.
+//! The peers that returned an address.
 
 use core::num::NonZeroU64;
 
 use crate::Address;
 
-/// The address groups ([`narrow`](crate::AddressGroups::narrow)) of the first three peers that named an address. Empty
+/// The address groups ([`narrow`](crate::AddressGroups::narrow)) of the first three peers that returned an address. Empty
 /// if the address comes from the routing table, or from a peer whose own address has no groups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Namers([Option<NonZeroU64>; 3]);
@@ -16,7 +16,7 @@ impl Namers {
         Self([group, None, None])
     }
 
-    /// Other peers name the same address.
+    /// Adds peers that returned the same address.
     pub(super) fn add(&mut self, others: Self) {
         if self.is_empty() || others.is_empty() {
             *self = Self::default();
@@ -24,7 +24,7 @@ impl Namers {
         }
         for other in others.0.into_iter().flatten() {
             if !self.includes(other)
-                && let Some(free) = self.0.iter_mut().find(|held| held.is_none())
+                && let Some(free) = self.0.iter_mut().find(|group| group.is_none())
             {
                 *free = Some(other);
             }
@@ -39,7 +39,7 @@ impl Namers {
         self.0.contains(&Some(group))
     }
 
-    /// Each of them; `None`, once, if there are none.
+    /// The groups; a single `None` if there are none.
     pub(crate) fn each(self) -> impl Iterator<Item = Option<NonZeroU64>> {
         let own = self.is_empty().then_some(None);
         own.into_iter().chain(self.0.into_iter().flatten().map(Some))

@@ -1,12 +1,11 @@
 //! The candidates of a lookup, nearest first.
 
 use alloc::vec::Vec;
-use core::ops::{Index, IndexMut};
 
 use super::Namers;
 use crate::{Address, Contact, Distance, Key, NodeId};
 
-/// Addresses tried for one id: peers may name a wrong or an old address, and three of them rarely all do. More would
+/// Addresses tried for one id: peers may return a wrong or an old address, and three of them rarely all do. More would
 /// let malicious peers direct a lookup at as many addresses as they can make up.
 pub(super) const MAX_ADDRESSES: usize = 3;
 
@@ -35,36 +34,29 @@ impl State {
 #[derive(Debug, Clone)]
 pub(super) struct Candidate<A> {
     /// From the target; the id is `target XOR distance`.
-    distance: Distance,
-    /// In the order in which peers named them. Failed ones stay, so that they are not tried again.
+    pub(super) distance: Distance,
+    /// In the order in which peers returned them. Failed ones stay, so that they are not tried again.
     addresses: [Option<(A, Namers)>; MAX_ADDRESSES],
-    /// Which of them is in use.
+    /// The index of the address in use.
     in_use: u8,
     pub(super) path: u8,
     pub(super) state: State,
     pub(super) hint: Hint,
 }
 
-/// What is known about a candidate from the peer that named it.
+/// What is known about a candidate before it is asked.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Hint {
-    /// Its round trip in microseconds, measured or estimated.
-    pub(super) cost: u32,
-    /// Hops that lead to it.
+    /// Its round-trip time in microseconds, measured or estimated.
+    pub(super) rtt: u32,
+    /// The number of hops that lead to it.
     pub(super) depth: u8,
 }
 
 impl<A: PartialEq> Candidate<A> {
-    pub(super) const fn distance(&self) -> Distance {
-        self.distance
-    }
-
-    pub(super) const fn cost(&self) -> u32 {
-        self.hint.cost
-    }
-
-    pub(super) const fn depth(&self) -> u8 {
-        self.hint.depth
+    /// Whether it was not asked at any address. Others are never dropped, or a peer could have them asked again.
+    fn is_untried(&self) -> bool {
+        self.state == State::New && self.in_use == 0
     }
 
     /// Moves on to the next address; returns whether there is one.
@@ -73,19 +65,23 @@ impl<A: PartialEq> Candidate<A> {
         self.address().is_some()
     }
 
-    /// Adds an address behind the known ones, if there is room. Each address group of peers may add one.
+    /// Adds an address after the known ones, up to [`MAX_ADDRESSES`]. Each address group of peers may add one.
     fn add_address(&mut self, address: A, namers: Namers) {
-        let mut known = self.addresses.iter().flatten();
-        let has_named = known.any(|(_, others)| namers.each().flatten().any(|namer| others.includes(namer)));
-        let mut held = self.addresses.iter_mut().flatten();
-        if let Some((_, others)) = held.find(|(held, _)| *held == address) {
+        let has_namer = |others: &Namers| namers.each().flatten().any(|namer| others.includes(namer));
+        let has_added = self
+            .addresses
+            .iter()
+            .flatten()
+            .any(|(_, others)| has_namer(others));
+        let mut known = self.addresses.iter_mut().flatten();
+        if let Some((_, others)) = known.find(|(known, _)| *known == address) {
             others.add(namers);
-        } else if !has_named && let Some(free) = self.addresses.iter_mut().find(|held| held.is_none()) {
+        } else if !has_added && let Some(free) = self.addresses.iter_mut().find(|entry| entry.is_none()) {
             *free = Some((address, namers));
         }
     }
 
-    /// The address in use, and the peers that named it.
+    /// The address in use, and the peers that returned it.
     pub(super) fn address(&self) -> Option<&(A, Namers)> {
         self.addresses.get(usize::from(self.in_use))?.as_ref()
     }
@@ -95,7 +91,7 @@ impl<A: PartialEq> Candidate<A> {
 #[derive(Debug, Clone)]
 pub(super) struct Shortlist<A> {
     local: NodeId,
-    target: Key,
+    pub(super) target: Key,
     capacity: usize,
     candidates: Vec<Candidate<A>>,
 }
@@ -110,23 +106,36 @@ impl<A: Address> Shortlist<A> {
         }
     }
 
-    pub(super) const fn target(&self) -> Key {
-        self.target
-    }
-
-    pub(super) const fn len(&self) -> usize {
-        self.candidates.len()
-    }
-
     pub(super) fn iter(&self) -> core::slice::Iter<'_, Candidate<A>> {
         self.candidates.iter()
     }
 
-    pub(super) fn position(&self, id: NodeId) -> Option<usize> {
+    pub(super) fn get(&self, id: NodeId) -> Option<&Candidate<A>> {
+        Some(&self.candidates[self.search(id).ok()?])
+    }
+
+    pub(super) fn get_mut(&mut self, id: NodeId) -> Option<&mut Candidate<A>> {
+        let index = self.search(id).ok()?;
+        Some(&mut self.candidates[index])
+    }
+
+    /// The index of a candidate, or else the index at which it belongs.
+    fn search(&self, id: NodeId) -> Result<usize, usize> {
         let distance = id.distance(self.target);
         self.candidates
             .binary_search_by(|candidate| candidate.distance.cmp(&distance))
-            .ok()
+    }
+
+    /// The candidates that have neither failed nor been abandoned.
+    pub(super) fn live(&self) -> impl Iterator<Item = &Candidate<A>> {
+        self.iter().filter(|candidate| !candidate.state.is_out())
+    }
+
+    /// The number of candidates in one of these states.
+    pub(super) fn count(&self, states: &[State]) -> usize {
+        self.iter()
+            .filter(|candidate| states.contains(&candidate.state))
+            .count()
     }
 
     pub(super) fn contact(&self, candidate: &Candidate<A>) -> Option<Contact<A>> {
@@ -135,8 +144,9 @@ impl<A: Address> Shortlist<A> {
         Some(Contact { id, address })
     }
 
-    /// Forgets the address in use of a candidate, which was not tried, so that other peers can name it.
-    pub(super) fn forget_address(&mut self, index: usize) {
+    /// Removes the address in use of a candidate, which was not tried, so that other peers can return it.
+    pub(super) fn remove_address(&mut self, id: NodeId) {
+        let Ok(index) = self.search(id) else { return };
         let candidate = &mut self.candidates[index];
         let in_use = usize::from(candidate.in_use);
         candidate.addresses[in_use] = None;
@@ -160,35 +170,26 @@ impl<A: Address> Shortlist<A> {
 
     /// The distance of the nearest candidate of a path that has not failed.
     pub(super) fn nearest_on(&self, path: u8) -> Option<Distance> {
-        let mut on_path = self
-            .candidates
-            .iter()
-            .filter(|c| c.path == path && !c.state.is_out());
-        on_path.next().map(|candidate| candidate.distance)
+        Some(self.live().find(|candidate| candidate.path == path)?.distance)
     }
 
-    /// Drops the candidates that were not asked, except for the nearest `keep`. One that was asked at one address
-    /// stays, or a peer could have it asked there again.
+    /// Drops the untried candidates, except among the nearest `keep`.
     pub(super) fn trim(&mut self, keep: usize) {
-        let mut place = 0;
+        let mut rank = 0;
         self.candidates.retain(|candidate| {
-            place += 1;
-            place <= keep || candidate.state != State::New || candidate.in_use > 0
+            rank += 1;
+            rank <= keep || !candidate.is_untried()
         });
     }
 
-    /// Adds a contact, or an address of a known one. A full list drops the farthest that was not asked at any address.
+    /// Adds a contact, or an address of a known one. A full list drops its farthest untried candidate.
     pub(super) fn insert(&mut self, contact: Contact<A>, namers: Namers, path: u8, hint: Hint) {
         if contact.id == self.local {
             return;
         }
-        let distance = contact.id.distance(self.target);
-        match self
-            .candidates
-            .binary_search_by(|candidate| candidate.distance.cmp(&distance))
-        {
-            Ok(known) => {
-                let candidate = &mut self.candidates[known];
+        match self.search(contact.id) {
+            Ok(index) => {
+                let candidate = &mut self.candidates[index];
                 if candidate.state == State::Failed && candidate.address().is_none() {
                     // All known addresses have failed, perhaps for lack of a route in their family.
                     candidate.add_address(contact.address, namers);
@@ -197,46 +198,26 @@ impl<A: Address> Shortlist<A> {
                     }
                 } else if candidate.state != State::Answered && candidate.state != State::Failed {
                     candidate.add_address(contact.address, namers);
-                    candidate.hint.cost = candidate.hint.cost.min(hint.cost);
+                    candidate.hint.rtt = candidate.hint.rtt.min(hint.rtt);
                 }
             }
-            Err(place) => {
+            Err(index) => {
                 if self.candidates.len() >= self.capacity {
-                    let farthest = self
-                        .candidates
-                        .iter()
-                        .rposition(|candidate| candidate.state == State::New && candidate.in_use == 0);
-                    match farthest {
-                        Some(farthest) if farthest >= place => {
-                            self.candidates.remove(farthest);
-                        }
+                    match self.iter().rposition(Candidate::is_untried) {
+                        Some(farthest) if farthest >= index => self.candidates.remove(farthest),
                         _ => return,
-                    }
+                    };
                 }
                 let candidate = Candidate {
-                    distance,
+                    distance: contact.id.distance(self.target),
                     addresses: [Some((contact.address, namers)), None, None],
                     in_use: 0,
                     path,
                     state: State::New,
                     hint,
                 };
-                self.candidates.insert(place, candidate);
+                self.candidates.insert(index, candidate);
             }
         }
-    }
-}
-
-impl<A> Index<usize> for Shortlist<A> {
-    type Output = Candidate<A>;
-
-    fn index(&self, index: usize) -> &Candidate<A> {
-        &self.candidates[index]
-    }
-}
-
-impl<A> IndexMut<usize> for Shortlist<A> {
-    fn index_mut(&mut self, index: usize) -> &mut Candidate<A> {
-        &mut self.candidates[index]
     }
 }
