@@ -24,7 +24,7 @@ pub use self::closest::ClosestScratch;
 pub use self::config::{DEFAULT_FULL_CONTACTS, GroupLimits, MAX_FULL_CONTACTS, TableConfig};
 pub use self::entry::Entry;
 use self::entry::{MOST_FAILURES, TableEntry};
-use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, Key, NodeId};
+use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, NodeId};
 
 /// The contacts of a node.
 #[derive(Debug)]
@@ -132,16 +132,13 @@ impl<A: Address> RoutingTable<A> {
     /// The contact with this id.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<Entry<'_, A>> {
-        let bucket = self.live.bucket(self.index(id)?);
-        bucket
-            .iter()
-            .find(|known| known.contact.id == id)
-            .map(TableEntry::entry)
+        let mut bucket = self.live.bucket(self.index(id)?).iter();
+        bucket.find(|known| known.contact.id == id).map(TableEntry::entry)
     }
 
     /// All contacts, from the far half of the space to the near ones.
     pub fn contacts(&self) -> impl Iterator<Item = Entry<'_, A>> {
-        self.live.iter().map(TableEntry::entry)
+        self.live.all().iter().map(TableEntry::entry)
     }
 
     /// Contacts in a bucket. They may be more than its capacity where all of them are neighbours: at most
@@ -169,19 +166,6 @@ impl<A: Address> RoutingTable<A> {
         self.live.deepest()
     }
 
-    /// The contacts nearest to a point, nearest first, at most `n`. Allocates nothing once `scratch` has grown.
-    pub fn closest<'t>(
-        &'t self,
-        target: Key,
-        n: usize,
-        scratch: &'t mut ClosestScratch,
-    ) -> impl Iterator<Item = Entry<'t, A>> {
-        let id = |known: &TableEntry<A>| known.contact.id;
-        scratch
-            .fill(&self.live, id, self.local, target, n)
-            .map(|place| self.live.at(place).entry())
-    }
-
     /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
     /// a replacement.
     #[must_use]
@@ -193,12 +177,12 @@ impl<A: Address> RoutingTable<A> {
             return known.contact.address != contact.address && self.refusal(index, contact).is_none();
         }
         let waiting = self.waiting.bucket(index);
-        let room = self.has_room(index)
+        let fits = self.has_room(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
             || (waiting.len() < self.config.replacements
                 && !waiting.iter().any(|w| w.contact.id == contact.id));
-        room && self.refusal(index, contact).is_none()
+        fits && self.refusal(index, contact).is_none()
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
@@ -208,20 +192,18 @@ impl<A: Address> RoutingTable<A> {
             return InsertResult::Refused(RejectReason::Own);
         };
         let bucket = self.live.bucket(index);
-        if let Some(place) = bucket.iter().position(|known| known.contact.id == contact.id) {
-            // Otherwise contacts could enter from many groups and then move to one.
-            if bucket[place].contact.address != contact.address
-                && let Some(refusal) = self.refusal(index, contact)
-            {
-                return InsertResult::Refused(refusal);
-            }
-            let bucket = self.live.bucket_mut(index);
-            bucket[place].answered(now, contact, rtt);
-            bucket[place..].rotate_left(1);
-            return InsertResult::Updated;
-        }
-        if let Some(refusal) = self.refusal(index, contact) {
+        let position = bucket.iter().position(|known| known.contact.id == contact.id);
+        // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
+        if position.is_none_or(|position| bucket[position].contact.address != contact.address)
+            && let Some(refusal) = self.refusal(index, contact)
+        {
             return InsertResult::Refused(refusal);
+        }
+        if let Some(position) = position {
+            let bucket = self.live.bucket_mut(index);
+            bucket[position].answered(now, contact, rtt);
+            bucket[position..].rotate_left(1);
+            return InsertResult::Updated;
         }
         let known = match self.waiting.take_where(index, |w| w.contact.id == contact.id) {
             Some(mut known) => {
@@ -248,14 +230,11 @@ impl<A: Address> RoutingTable<A> {
             return self.displace(index, place, known, ReplaceReason::Faster);
         }
         self.wait(index, known);
-        let oldest = self
-            .live
-            .bucket(index)
-            .first()
-            .filter(|oldest| oldest.last_seen < now);
-        InsertResult::Waiting {
-            probe: oldest.map(|oldest| oldest.contact.clone()),
-        }
+        let oldest = self.live.bucket(index).first();
+        let probe = oldest
+            .filter(|oldest| oldest.last_seen < now)
+            .map(|oldest| oldest.contact.clone());
+        InsertResult::Waiting { probe }
     }
 
     /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
@@ -268,12 +247,8 @@ impl<A: Address> RoutingTable<A> {
         };
         self.waiting
             .take_where(index, |waiting| waiting.contact == *contact);
-        let Some(known) = self
-            .live
-            .bucket_mut(index)
-            .iter_mut()
-            .find(|known| known.contact == *contact)
-        else {
+        let mut bucket = self.live.bucket_mut(index).iter_mut();
+        let Some(known) = bucket.find(|known| known.contact == *contact) else {
             return RemoveResult::Unknown;
         };
         known.fail();
@@ -295,27 +270,21 @@ impl<A: Address> RoutingTable<A> {
         if left.is_none() {
             return RemoveResult::Unknown;
         }
-        let best_replacement = self
-            .best_replacement(index, fresh)
-            .map(|waiting| waiting.contact.id);
-        let promoted = best_replacement.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id));
-        RemoveResult::Removed {
-            promoted: promoted.map(|mut known| {
-                let (contact, seen) = (known.contact.clone(), known.last_seen);
-                known.set_protected(self.protects_newcomers(index));
-                // In the order of the last responses.
-                self.live
-                    .insert_sorted(index, known, |held| held.last_seen <= seen);
-                contact
-            }),
-        }
+        let best = self.best_replacement(index, fresh).map(|best| best.contact.id);
+        let Some(mut known) = best.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id))
+        else {
+            return RemoveResult::Removed { promoted: None };
+        };
+        let promoted = Some(known.contact.clone());
+        known.set_protected(self.protects_newcomers(index));
+        self.live.insert_by_key(index, known, |known| known.last_seen);
+        RemoveResult::Removed { promoted }
     }
 
     /// The replacement that would enter the bucket of this id if it answered now.
     #[must_use]
     pub fn candidate(&self, id: NodeId) -> Option<&Contact<A>> {
-        let best_replacement = self.best_replacement(self.index(id)?, Instant::ZERO);
-        best_replacement.map(|waiting| &waiting.contact)
+        Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
     }
 
     /// The best replacement for a bucket, among those that have answered at `fresh` or later and may still enter: the
@@ -353,13 +322,12 @@ impl<A: Address> RoutingTable<A> {
         if reason != ReplaceReason::Closer {
             self.begin_protection(index);
         }
-        let Some(mut out) = self.live.replace(index, place, by) else {
-            return InsertResult::Added;
-        };
-        let protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
-        if let Some(newcomer) = self.live.bucket_mut(index).last_mut() {
-            newcomer.set_protected(protected);
-        }
+        let bucket = self.live.bucket_mut(index);
+        let mut out = core::mem::replace(&mut bucket[place], by);
+        bucket[place..].rotate_left(1);
+        let last = bucket.len() - 1;
+        let is_protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
+        self.live.bucket_mut(index)[last].set_protected(is_protected);
         let id = out.contact.id;
         out.set_protected(false);
         self.wait(index, out);
@@ -371,11 +339,9 @@ impl<A: Address> RoutingTable<A> {
         if self.config.replacements == 0 || self.waiting.is_full() {
             return;
         }
-        let seen = known.last_seen;
-        self.waiting
-            .insert_sorted(index, known, |held| held.last_seen <= seen);
+        self.waiting.insert_by_key(index, known, |known| known.last_seen);
         if self.waiting.bucket(index).len() > self.config.replacements {
-            self.waiting.remove_first(index);
+            self.waiting.take_where(index, |_| true);
         }
     }
 
@@ -384,27 +350,16 @@ impl<A: Address> RoutingTable<A> {
             return Some(RejectReason::Puzzle);
         }
         let groups = contact.address.groups()?;
-        let count = |group: fn(&AddressGroups) -> u64| {
-            let same = |known: &&TableEntry<A>| {
-                known.contact.id != contact.id
-                    && known
-                        .contact
-                        .address
-                        .groups()
-                        .is_some_and(|g| group(&g) == group(&groups))
-            };
-            (
-                self.live.bucket(index).iter().filter(same).count(),
-                self.live.iter().filter(same).count(),
-            )
+        let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
+            let others = entries.iter().filter(|known| known.contact.id != contact.id);
+            let others = others.filter_map(|known| known.contact.address.groups());
+            others.filter(|other| group(other) == group(&groups)).count()
         };
-        let limits = &self.config.groups;
-        let (narrow_bucket, narrow_table) = count(|groups| groups.narrow);
-        let (wide_bucket, wide_table) = count(|groups| groups.wide);
-        let full = narrow_bucket >= limits.narrow_per_bucket
-            || narrow_table >= limits.narrow_per_table
-            || wide_bucket >= limits.wide_per_bucket
-            || wide_table >= limits.wide_per_table;
+        let (bucket, table, limits) = (self.live.bucket(index), self.live.all(), &self.config.groups);
+        let full = count(bucket, |groups| groups.narrow) >= limits.narrow_per_bucket
+            || count(table, |groups| groups.narrow) >= limits.narrow_per_table
+            || count(bucket, |groups| groups.wide) >= limits.wide_per_bucket
+            || count(table, |groups| groups.wide) >= limits.wide_per_table;
         full.then_some(RejectReason::Diversity)
     }
 

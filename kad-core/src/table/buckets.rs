@@ -5,10 +5,10 @@ use core::ops::Range;
 
 use crate::ID_BITS;
 
-/// Lists for the buckets 0 to 255 that have something in them, one after another in one array.
+/// The non-empty buckets among 0 to 255, one after another in one array.
 ///
-/// A bitmap says which exist; the place of a bucket's bounds among all is the number of bits set below its own. An
-/// empty one owns no memory, and a full one none that it does not use: growth is by a few places, not by doubling.
+/// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`. An empty bucket
+/// takes no memory, and the arrays grow by [`GROWTH`] items instead of doubling.
 #[derive(Debug, Clone)]
 pub(super) struct Buckets<T> {
     exists: [u64; 4],
@@ -17,11 +17,11 @@ pub(super) struct Buckets<T> {
     items: Vec<T>,
 }
 
-/// Places by which an array that is full grows.
+/// Items by which a full array grows.
 const GROWTH: usize = 8;
 
-/// Items of all buckets together, because their places are counted in 16 bits. Two hundred times what a network of a
-/// million nodes fills with buckets of 20.
+/// The most items of all buckets together, whose positions have 16 bits. A network of a million nodes fills
+/// 1/200 of that with buckets of 20.
 pub(super) const MAX_ITEMS: usize = 65_535;
 
 impl<T> Buckets<T> {
@@ -42,12 +42,9 @@ impl<T> Buckets<T> {
         self.items.len() >= MAX_ITEMS
     }
 
-    pub(super) fn iter(&self) -> core::slice::Iter<'_, T> {
-        self.items.iter()
-    }
-
-    pub(super) fn at(&self, place: usize) -> &T {
-        &self.items[place]
+    /// The items of all buckets.
+    pub(super) fn all(&self) -> &[T] {
+        &self.items
     }
 
     pub(super) const fn exists(&self, index: u32) -> bool {
@@ -89,30 +86,27 @@ impl<T> Buckets<T> {
         self.insert_at(index, self.range(index).end, item);
     }
 
-    /// Inserts behind the first items for which `before` holds.
-    pub(super) fn insert_sorted(&mut self, index: u32, item: T, before: impl FnMut(&T) -> bool) {
-        let place = self.range(index).start + self.bucket(index).partition_point(before);
-        self.insert_at(index, place, item);
-    }
-
-    pub(super) fn remove_first(&mut self, index: u32) {
-        let range = self.range(index);
-        if !range.is_empty() {
-            self.remove_at(index, range.start);
-        }
-    }
-
-    /// Takes out the item at a place within a bucket and puts another one at the bucket's end.
-    pub(super) fn replace(&mut self, index: u32, place: usize, item: T) -> Option<T> {
-        let bucket = self.bucket_mut(index).get_mut(place..)?;
-        bucket.rotate_left(1);
-        bucket.last_mut().map(|last| core::mem::replace(last, item))
+    /// Inserts into a bucket that is sorted by `key`, after the items with the same key.
+    pub(super) fn insert_by_key<K: Ord>(&mut self, index: u32, item: T, key: impl Fn(&T) -> K) {
+        let before = self
+            .bucket(index)
+            .partition_point(|other| key(other) <= key(&item));
+        self.insert_at(index, self.range(index).start + before, item);
     }
 
     /// Removes the first item for which `is` holds.
     pub(super) fn take_where(&mut self, index: u32, is: impl FnMut(&T) -> bool) -> Option<T> {
         let place = self.bucket(index).iter().position(is)?;
-        Some(self.remove_at(index, self.range(index).start + place))
+        let (rank, item) = (
+            self.rank(index),
+            self.items.remove(self.range(index).start + place),
+        );
+        self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
+        if self.range(index).is_empty() {
+            self.ends.remove(rank);
+            self.exists[(index / 64) as usize] &= !(1 << (index % 64));
+        }
+        Some(item)
     }
 
     fn insert_at(&mut self, index: u32, place: usize, item: T) {
@@ -133,26 +127,10 @@ impl<T> Buckets<T> {
         self.ends[rank..].iter_mut().for_each(|end| *end += 1);
     }
 
-    fn remove_at(&mut self, index: u32, place: usize) -> T {
-        let rank = self.rank(index);
-        let item = self.items.remove(place);
-        self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
-        if self.range(index).is_empty() {
-            self.ends.remove(rank);
-            self.exists[(index / 64) as usize] &= !(1 << (index % 64));
-        }
-        item
-    }
-
     /// How many buckets exist before this one.
-    const fn rank(&self, index: u32) -> usize {
-        let mut rank = 0;
-        let mut word = 0;
-        while word < (index / 64) as usize {
-            rank += self.exists[word].count_ones();
-            word += 1;
-        }
-        let below = (1u64 << (index % 64)) - 1;
-        (rank + (self.exists[word] & below).count_ones()) as usize
+    fn rank(&self, index: u32) -> usize {
+        let (word, below) = ((index / 64) as usize, (1u64 << (index % 64)) - 1);
+        let before: u32 = self.exists[..word].iter().map(|bits| bits.count_ones()).sum();
+        (before + (self.exists[word] & below).count_ones()) as usize
     }
 }

@@ -1,4 +1,4 @@
-//! The contacts nearest to a point, without sorting the table.
+//! The contacts nearest to a key, without sorting the table.
 //!
 //! Seen from the target, the buckets of a table lie in a fixed order. Bucket `i` holds ids that differ from the local
 //! one first in bit `i`, so its distance from the target has the bits above `i` in common with `local XOR target` and
@@ -8,79 +8,60 @@
 
 use alloc::vec::Vec;
 
-use super::buckets::Buckets;
-use crate::{Key, NodeId};
+use super::{Entry, RoutingTable};
+use crate::{Address, Key};
 
-/// Memory for [`RoutingTable::closest`](super::RoutingTable::closest), used again and again.
+/// A reusable buffer for [`RoutingTable::closest`].
 #[derive(Debug, Default, Clone)]
 pub struct ClosestScratch {
-    /// The upper 32 bits of a distance, which nearly always decide, and the place.
+    /// The upper 32 bits of a distance, which nearly always decide, and the position of the contact in the table.
     found: Vec<(u32, u16)>,
 }
 
-impl ClosestScratch {
-    /// The places of the nearest items, nearest first.
-    pub(super) fn fill<T>(
-        &mut self,
-        buckets: &Buckets<T>,
-        id: impl Fn(&T) -> NodeId,
-        local: NodeId,
+impl<A: Address> RoutingTable<A> {
+    /// The contacts nearest to a key, nearest first, at most `n`. Allocates nothing once `scratch` has grown.
+    pub fn closest<'t>(
+        &'t self,
         target: Key,
         n: usize,
-    ) -> impl Iterator<Item = usize> {
-        self.found.clear();
-        let apart = local.distance(target).to_limbs();
-        let exists = buckets.bitmap();
+        scratch: &'t mut ClosestScratch,
+    ) -> impl Iterator<Item = Entry<'t, A>> {
+        let found = &mut scratch.found;
+        found.clear();
         // A limb of a distance counts its bits from the top, the bitmap from the bottom.
+        let apart = self.local.distance(target).to_limbs().map(u64::reverse_bits);
+        let exists = self.live.bitmap();
         for word in 0..4 {
-            let mut nearer = exists[word] & apart[word].reverse_bits();
-            while nearer != 0 && self.found.len() < n {
-                self.take(
-                    buckets,
-                    64 * word as u32 + nearer.trailing_zeros(),
-                    &id,
-                    target,
-                    n,
-                );
+            let mut nearer = exists[word] & apart[word];
+            while nearer != 0 && found.len() < n {
+                self.append_sorted(found, 64 * word as u32 + nearer.trailing_zeros(), target, n);
                 nearer &= nearer - 1;
             }
         }
         for word in (0..4).rev() {
-            let mut farther = exists[word] & !apart[word].reverse_bits();
-            while farther != 0 && self.found.len() < n {
-                let bit = 63 - farther.leading_zeros();
-                self.take(buckets, 64 * word as u32 + bit, &id, target, n);
-                farther &= !(1 << bit);
+            let mut farther = exists[word] & !apart[word];
+            while farther != 0 && found.len() < n {
+                self.append_sorted(found, 64 * word as u32 + farther.ilog2(), target, n);
+                farther &= !(1 << farther.ilog2());
             }
         }
-        self.found.iter().map(|&(_, place)| usize::from(place))
+        found
+            .iter()
+            .map(|&(_, position)| self.live.all()[usize::from(position)].entry())
     }
 
-    /// Appends the items of one bucket, sorted, as far as there is room for them.
-    fn take<T>(
-        &mut self,
-        buckets: &Buckets<T>,
-        index: u32,
-        id: &impl Fn(&T) -> NodeId,
-        target: Key,
-        n: usize,
-    ) {
-        let sorted = self.found.len();
-        let range = buckets.range(index);
-        let distance = |place: u16| id(buckets.at(place.into())).distance(target);
-        self.found.extend(
-            range
-                .map(|place| place as u16)
-                .map(|place| ((distance(place).to_limbs()[0] >> 32) as u32, place)),
-        );
+    /// Appends the contacts of one bucket, nearest first, up to a total of `n`.
+    fn append_sorted(&self, found: &mut Vec<(u32, u16)>, index: u32, target: Key, n: usize) {
+        let sorted = found.len();
+        let distance = |position: u16| self.live.all()[usize::from(position)].contact.id.distance(target);
+        let positions = self.live.range(index).map(|position| position as u16);
+        found.extend(positions.map(|position| ((distance(position).to_limbs()[0] >> 32) as u32, position)));
         let nearer =
             |a: &(u32, u16), b: &(u32, u16)| a.0.cmp(&b.0).then_with(|| distance(a.1).cmp(&distance(b.1)));
-        let tail = &mut self.found[sorted..];
-        let room = n - sorted;
-        if tail.len() > room {
-            tail.select_nth_unstable_by(room, nearer);
-            self.found.truncate(n);
+        if found.len() > n {
+            found[sorted..].select_nth_unstable_by(n - sorted, nearer);
+            found.truncate(n);
         }
-        self.found[sorted..].sort_unstable_by(nearer);
+        found[sorted..].sort_unstable_by(nearer);
     }
 }

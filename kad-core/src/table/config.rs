@@ -1,4 +1,4 @@
-//! What a routing table keeps.
+//! Sizes and limits of a routing table.
 
 use alloc::vec::Vec;
 
@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 pub struct TableConfig {
     /// Contacts of each bucket that is not in [`wide`](Self::wide). Default k (paper, section 2.2).
     pub bucket_size: usize,
-    /// Sizes of the first buckets, from the far half inwards: wider ones buy hops for memory. Default none; see
+    /// Sizes of the first buckets, from the far half inwards: larger ones save hops and cost memory. Default none; see
     /// [`with_wide`](Self::with_wide).
     pub wide: Vec<u16>,
     /// The number of contacts nearest to this node's id that are kept even if their bucket is full: see
@@ -22,10 +22,10 @@ pub struct TableConfig {
     /// Whether contacts from regions of a far bucket without contacts replace others: see `table/spread.rs`. Default
     /// true: it saves a fifth of the hops.
     pub spread: bool,
-    /// Contacts of a bucket that wait for a place. Default 4: a bucket rarely loses more between two refreshes.
+    /// Size of the replacement cache of a bucket (paper, section 4.1).
+    /// Default 4: a bucket rarely loses more between two refreshes.
     pub replacements: usize,
-    /// Requests in a row that may fail before a contact is removed. Default 2: one lost packet is no death. At most
-    /// 127.
+    /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for a lost packet.
     pub failures: u8,
     /// How many contacts of one address group there may be, in global scope.
     pub groups: GroupLimits,
@@ -43,7 +43,7 @@ pub struct GroupLimits {
     pub narrow_per_table: usize,
     /// Of one IPv4 /16 or IPv6 /32 in a bucket. Default 5: a quarter of a bucket of 20.
     pub wide_per_bucket: usize,
-    /// Of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of a table of 100,000 nodes' density.
+    /// Of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000 nodes.
     pub wide_per_table: usize,
 }
 
@@ -71,13 +71,7 @@ impl Default for GroupLimits {
 impl TableConfig {
     /// The defaults for buckets of k.
     #[must_use]
-    pub const fn new(k: usize, puzzle_bits: u32) -> Self {
-        let groups = GroupLimits {
-            narrow_per_bucket: 2,
-            narrow_per_table: 10,
-            wide_per_bucket: 5,
-            wide_per_table: 30,
-        };
+    pub fn new(k: usize, puzzle_bits: u32) -> Self {
         Self {
             bucket_size: k,
             wide: Vec::new(),
@@ -86,7 +80,7 @@ impl TableConfig {
             spread: true,
             replacements: 4,
             failures: 2,
-            groups,
+            groups: GroupLimits::default(),
             puzzle_bits,
         }
     }
@@ -112,10 +106,10 @@ impl TableConfig {
     /// [`MAX_FULL_CONTACTS`], so that lookups take one hop.
     ///
     /// Ids are hashes, so bucket `i` of such a network has one of 2^(i + 1) nodes, within a few standard deviations. It
-    /// gets as many places, and not fewer than before. In a larger network each bucket has its share.
+    /// gets that capacity, and no less than before. In a larger network each bucket has its share.
     ///
     /// Limits for address groups are shares of the table: one of 256 for a /24, one of 32 for a /16. They need not hold
-    /// for each bucket, because no contact of a bucket with room for all displaces another one.
+    /// for each bucket, because no contact of a bucket that holds all of its nodes displaces another one.
     #[must_use]
     pub fn full(self, max_contacts: usize) -> Self {
         let max_contacts = max_contacts.min(MAX_FULL_CONTACTS);
@@ -130,12 +124,12 @@ impl TableConfig {
             }
             wide.push(u16::try_from(size.max(ordinary)).unwrap_or(u16::MAX));
         }
-        let (narrow, broad) = (max_contacts / 256, max_contacts / 32);
+        let (narrow_limit, wide_limit) = (max_contacts / 256, max_contacts / 32);
         let groups = GroupLimits {
-            narrow_per_bucket: narrow.max(self.groups.narrow_per_bucket),
-            narrow_per_table: narrow.max(self.groups.narrow_per_table),
-            wide_per_bucket: broad.max(self.groups.wide_per_bucket),
-            wide_per_table: broad.max(self.groups.wide_per_table),
+            narrow_per_bucket: narrow_limit.max(self.groups.narrow_per_bucket),
+            narrow_per_table: narrow_limit.max(self.groups.narrow_per_table),
+            wide_per_bucket: wide_limit.max(self.groups.wide_per_bucket),
+            wide_per_table: wide_limit.max(self.groups.wide_per_table),
         };
         Self { wide, groups, ..self }
     }
@@ -148,7 +142,7 @@ impl TableConfig {
             .map_or(self.bucket_size, |&size| size.into())
     }
 
-    /// Places of a bucket that proximity leaves alone.
+    /// The number of contacts of a bucket that faster ones may not replace.
     pub(super) fn protected_places(&self, bucket: u32) -> usize {
         let size = self.bucket_size(bucket);
         size - size.saturating_mul(self.proximity_share.min(100).into()) / 100
@@ -158,11 +152,10 @@ impl TableConfig {
 /// The default size of a full table: some 2 MB with the addresses, and more than most networks have servers.
 pub const DEFAULT_FULL_CONTACTS: usize = 16_384;
 
-/// The largest size of a full table: with the spare places of the buckets there are fewer than 65,536, as a table
-/// needs.
+/// The largest size of a full table: with the spare capacity of the buckets it stays below 65,536 contacts.
 pub const MAX_FULL_CONTACTS: usize = 49_152;
 
-/// Standard deviations above its mean for which a bucket of a full table has places: one network in 30,000 needs more.
+/// Standard deviations above its mean that a bucket of a full table holds: one network in 30,000 needs more.
 const SPREAD: usize = 4;
 
 #[cfg(test)]

@@ -11,13 +11,10 @@ pub(super) struct TableEntry<A> {
     rtt: u32,
     /// Its mean deviation in microseconds.
     deviation: Micros24,
-    marks: Marks,
+    /// The number of consecutive failed requests, and [`PROTECTED`]. In one byte, because a second would cost eight for
+    /// each contact.
+    flags: u8,
 }
-
-/// The number of consecutive failed requests, and in the uppermost bit whether the contact is protected. In one byte,
-/// because a second would cost eight for each contact.
-#[derive(Debug, Clone, Copy, Default)]
-struct Marks(u8);
 
 /// The bit of a protected contact.
 const PROTECTED: u8 = 1 << 7;
@@ -63,7 +60,7 @@ impl<A: Address> TableEntry<A> {
             last_seen: now,
             rtt: 0,
             deviation: Micros24::default(),
-            marks: Marks::default(),
+            flags: 0,
         };
         known.measure(rtt);
         known
@@ -75,29 +72,29 @@ impl<A: Address> TableEntry<A> {
             (self.rtt, self.deviation) = (0, Micros24::default());
         }
         self.last_seen = now;
-        self.marks.0 &= PROTECTED;
+        self.flags &= PROTECTED;
         self.measure(rtt);
     }
 
     /// One more request has failed.
     pub(super) fn fail(&mut self) {
         if self.failures() < MOST_FAILURES {
-            self.marks.0 += 1;
+            self.flags += 1;
         }
     }
 
     /// Consecutive requests that failed.
     pub(super) const fn failures(&self) -> u8 {
-        self.marks.0 & MOST_FAILURES
+        self.flags & MOST_FAILURES
     }
 
     /// Whether faster contacts may not replace it: see `proximity.rs`.
     pub(super) const fn is_protected(&self) -> bool {
-        self.marks.0 & PROTECTED != 0
+        self.flags & PROTECTED != 0
     }
 
     pub(super) const fn set_protected(&mut self, protected: bool) {
-        self.marks.0 = self.failures() | if protected { PROTECTED } else { 0 };
+        self.flags = self.failures() | if protected { PROTECTED } else { 0 };
     }
 
     /// Its smoothed round trip in microseconds, if one was measured.

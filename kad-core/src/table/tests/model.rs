@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::{LOCAL, Street, at};
+use crate::Key;
 use crate::table::*;
 
 /// The table as one would write it without a thought for memory: a list for each bucket.
@@ -290,7 +291,7 @@ fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseErro
     };
     for (real, naive) in [(&table.live, &model.live), (&table.waiting, &model.waiting)] {
         let expected: Vec<Held> = naive.values().flatten().copied().collect();
-        prop_assert_eq!(real.iter().map(held).collect::<Vec<_>>(), expected);
+        prop_assert_eq!(real.all().iter().map(held).collect::<Vec<_>>(), expected);
         for index in 0..ID_BITS {
             let bucket = real.bucket(index);
             prop_assert_eq!(real.exists(index), !bucket.is_empty());
@@ -309,7 +310,7 @@ fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseErro
             index
         );
     }
-    for known in table.waiting.iter() {
+    for known in table.waiting.all() {
         prop_assert!(table.get(known.contact.id).is_none(), "waits and is in the table");
     }
     Ok(())
