@@ -214,11 +214,9 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
-        let sign = |unsigned: &[u8]| {
-            let key = mutable_key(&owner.public(), version.salt);
-            owner.sign(&signed_digest(&rules.network, key, unsigned))
-        };
-        Self::verify(RawRecord::mutable(&owner.public(), version, sign)?, rules, now)
+        let key = mutable_key(&owner.public(), version.salt);
+        let digest = |unsigned: &[u8]| signed_digest(&rules.network, key, unsigned);
+        Self::verify(RawRecord::mutable(owner, version, digest)?, rules, now)
     }
 
     /// The announcement that `provider` has what the key names, with an optional payload such as addresses.
@@ -231,13 +229,8 @@ impl Record {
         rules: &Rules,
         now: UnixTime,
     ) -> Result<Self, RecordError> {
-        let key = announcement.key;
-        let sign = |unsigned: &[u8]| provider.sign(&signed_digest(&rules.network, key, unsigned));
-        Self::verify(
-            RawRecord::provider(&provider.public(), announcement, sign)?,
-            rules,
-            now,
-        )
+        let digest = |unsigned: &[u8]| signed_digest(&rules.network, announcement.key, unsigned);
+        Self::verify(RawRecord::provider(provider, announcement, digest)?, rules, now)
     }
 
     /// Verifies a record: sizes, dates, and the hash or the signature.
@@ -252,27 +245,27 @@ impl Record {
             return Err(RecordError::Expired);
         }
         let longest = rules.max_lifetime.as_secs();
-        let Some(signed) = raw.signed() else {
+        let Some((author, issued)) = raw.author().zip(raw.issued()) else {
             if raw.expiry().secs_since(now) > longest {
                 return Err(RecordError::BadLifetime);
             }
             let key = immutable_key(raw.content(), raw.value());
             return Ok(Self { raw, key });
         };
-        if signed.issued > now + MAX_CLOCK_SKEW {
+        if issued > now + MAX_CLOCK_SKEW {
             return Err(RecordError::FromTheFuture);
         }
-        let lifetime = raw.expiry().secs_since(signed.issued);
-        let backwards = raw.expiry() < signed.issued;
-        if backwards || lifetime > longest || (signed.tombstone && lifetime < longest) {
+        let lifetime = raw.expiry().secs_since(issued);
+        let backwards = raw.expiry() < issued;
+        if backwards || lifetime > longest || (raw.is_tombstone() && lifetime < longest) {
             return Err(RecordError::BadLifetime);
         }
         let key = match raw.kind() {
-            Kind::Provider => raw.provider_key().ok_or(RecordError::Malformed)?,
-            Kind::Mutable | Kind::Immutable => mutable_key(&signed.author, raw.salt()),
+            Kind::Provider => raw.provider_key(),
+            Kind::Mutable | Kind::Immutable => mutable_key(&author, raw.salt()),
         };
-        let digest = signed_digest(&rules.network, key, raw.unsigned_bytes());
-        if !signed.author.verifies(&digest, &signed.signature) {
+        let (unsigned, signature) = raw.split_signature();
+        if !author.verifies(&signed_digest(&rules.network, key, unsigned), &signature) {
             return Err(RecordError::BadSignature);
         }
         Ok(Self { raw, key })
@@ -294,12 +287,10 @@ impl Record {
     /// The slot of the record in a store.
     #[must_use]
     pub fn slot(&self) -> Slot {
-        let provider = match self.kind() {
-            Kind::Provider => self
-                .author()
-                .map_or_else(NodeId::default, |author| NodeId::from_public_key(&author)),
-            Kind::Immutable | Kind::Mutable => NodeId::default(),
-        };
+        let provider = self.author().filter(|_| self.kind() == Kind::Provider);
+        let provider = provider
+            .as_ref()
+            .map_or_else(NodeId::default, NodeId::from_public_key);
         Slot {
             key: self.key,
             kind: self.kind(),
@@ -310,7 +301,7 @@ impl Record {
     /// The value, or the payload of a provider; empty for a tombstone. Shares the memory of the record.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        self.raw.value_bytes()
+        self.as_bytes().slice(self.value_range())
     }
 
     /// The bytes with the expiry, for a store or a codec.

@@ -8,14 +8,14 @@
 //!
 //! Flag bit 0 marks a tombstone (which has no value); all others must be zero.
 
-use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 
 use super::{
     Announcement, Content, Kind, MAX_PROVIDER_PAYLOAD, MAX_VALUE, MutableVersion, RecordError, ReplicaClass,
 };
-use crate::crypto::{self, Domain, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
+use crate::crypto::{self, Domain, Keypair, PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES};
 use crate::{Key, UnixTime};
 
 /// The longest salt in bytes.
@@ -24,7 +24,7 @@ pub const MAX_SALT: usize = 64;
 /// The largest record in bytes: a mutable one with the longest salt and the largest value.
 pub const MAX_RECORD: usize = MUTABLE_SALT + MAX_SALT + MAX_VALUE + SIGNATURE_BYTES;
 
-/// Bytes of a mark. As a number it is a `u128` whose other bits are zero, the lowest 32.
+/// Bytes of a mark. As a number it is a `u128` whose lowest 32 bits are zero.
 pub const MARK_BYTES: usize = 12;
 
 /// The bits of a `u128` that a mark has.
@@ -45,14 +45,6 @@ const PROVIDER_PAYLOAD: usize = AFTER_AUTHOR + 8 + 8 + 32;
 pub struct RawRecord {
     bytes: Bytes,
     expiry: UnixTime,
-}
-
-/// The fields that only signed records have.
-pub(super) struct Signed {
-    pub(super) author: PublicKey,
-    pub(super) issued: UnixTime,
-    pub(super) tombstone: bool,
-    pub(super) signature: [u8; SIGNATURE_BYTES],
 }
 
 impl RawRecord {
@@ -80,10 +72,7 @@ impl RawRecord {
             Content::from_u8(*content).ok_or(RecordError::UnknownKind)?;
         } else {
             raw.check_signed_layout(kind)?;
-            raw.expiry = UnixTime::from_secs(raw.u64_at(match kind {
-                Kind::Provider => AFTER_AUTHOR + 8,
-                Kind::Mutable | Kind::Immutable => AFTER_AUTHOR + 16,
-            }));
+            raw.expiry = UnixTime::from_secs(raw.u64_at(raw.issued_offset() + 8));
         }
         match raw.value().len() > limit {
             true => Err(RecordError::TooLarge),
@@ -92,12 +81,10 @@ impl RawRecord {
     }
 
     fn check_signed_layout(&self, kind: Kind) -> Result<(), RecordError> {
-        let smallest = SIGNATURE_BYTES
-            + if kind == Kind::Mutable {
-                MUTABLE_SALT
-            } else {
-                PROVIDER_PAYLOAD
-            };
+        let smallest = match kind {
+            Kind::Mutable => MUTABLE_SALT + SIGNATURE_BYTES,
+            _ => PROVIDER_PAYLOAD + SIGNATURE_BYTES,
+        };
         if self.bytes.len() < smallest {
             return Err(RecordError::Malformed);
         }
@@ -115,60 +102,56 @@ impl RawRecord {
     }
 
     pub(super) fn immutable(content: Content, value: &[u8], expiry: UnixTime) -> Result<Self, RecordError> {
-        let mut bytes = Vec::with_capacity(IMMUTABLE_VALUE + value.len());
-        bytes.extend([VERSION, Kind::Immutable as u8, content.to_u8()]);
-        bytes.extend(value);
-        Self::parse(bytes.into(), expiry)
+        let header = [VERSION, Kind::Immutable as u8, content.to_u8()];
+        Self::parse([&header, value].concat().into(), expiry)
     }
 
     pub(super) fn mutable(
-        owner: &PublicKey,
+        owner: &Keypair,
         version: &MutableVersion<'_>,
-        sign: impl FnOnce(&[u8]) -> [u8; SIGNATURE_BYTES],
+        digest: impl FnOnce(&[u8]) -> [u8; 32],
     ) -> Result<Self, RecordError> {
-        let salt = u8::try_from(version.salt.len())
-            .ok()
-            .filter(|&n| usize::from(n) <= MAX_SALT);
-        let salt = salt.ok_or(RecordError::TooLarge)?;
-        let value = version.value.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(MUTABLE_SALT + version.salt.len() + value.len() + SIGNATURE_BYTES);
-        bytes.extend([
-            VERSION,
-            Kind::Mutable as u8,
-            u8::from(version.value.is_none()) * TOMBSTONE,
-        ]);
-        bytes.extend(owner.as_bytes());
-        bytes.extend(version.seq.to_be_bytes());
-        bytes.extend(version.issued.as_secs().to_be_bytes());
-        bytes.extend(version.expiry.as_secs().to_be_bytes());
-        bytes.push(salt);
-        bytes.extend(version.salt);
-        bytes.extend(value);
-        let signature = sign(&bytes);
-        bytes.extend(signature);
-        Self::parse(bytes.into(), version.expiry)
+        if version.salt.len() > MAX_SALT {
+            return Err(RecordError::TooLarge);
+        }
+        let numbers = [version.seq, version.issued.as_secs(), version.expiry.as_secs()].map(u64::to_be_bytes);
+        let fields = [numbers.as_flattened(), &[version.salt.len() as u8], version.salt];
+        Self::sign(Kind::Mutable, owner, &fields, version.value, digest)
     }
 
     pub(super) fn provider(
-        provider: &PublicKey,
+        provider: &Keypair,
         announcement: &Announcement<'_>,
-        sign: impl FnOnce(&[u8]) -> [u8; SIGNATURE_BYTES],
+        digest: impl FnOnce(&[u8]) -> [u8; 32],
     ) -> Result<Self, RecordError> {
-        let payload = announcement.payload.unwrap_or_default();
-        let mut bytes = Vec::with_capacity(PROVIDER_PAYLOAD + payload.len() + SIGNATURE_BYTES);
-        bytes.extend([
-            VERSION,
-            Kind::Provider as u8,
-            u8::from(announcement.payload.is_none()) * TOMBSTONE,
-        ]);
-        bytes.extend(provider.as_bytes());
-        bytes.extend(announcement.issued.as_secs().to_be_bytes());
-        bytes.extend(announcement.expiry.as_secs().to_be_bytes());
-        bytes.extend(announcement.key.to_bytes());
-        bytes.extend(payload);
-        let signature = sign(&bytes);
-        bytes.extend(signature);
-        Self::parse(bytes.into(), announcement.expiry)
+        let times = [announcement.issued, announcement.expiry].map(|time| time.as_secs().to_be_bytes());
+        let fields = [times.as_flattened(), &announcement.key.to_bytes()];
+        Self::sign(Kind::Provider, provider, &fields, announcement.payload, digest)
+    }
+
+    /// A signed record with these fields between its author and its value; a tombstone if there is no value. `digest`
+    /// turns the bytes before the signature into the message to sign.
+    fn sign(
+        kind: Kind,
+        author: &Keypair,
+        fields: &[&[u8]],
+        value: Option<&[u8]>,
+        digest: impl FnOnce(&[u8]) -> [u8; 32],
+    ) -> Result<Self, RecordError> {
+        let header = [VERSION, kind as u8, u8::from(value.is_none()) * TOMBSTONE];
+        let (public, fields, value) = (author.public(), fields.concat(), value.unwrap_or_default());
+        let mut bytes = [
+            &header[..],
+            public.as_bytes(),
+            &fields,
+            value,
+            &[0; SIGNATURE_BYTES],
+        ]
+        .concat();
+        let length = bytes.len() - SIGNATURE_BYTES;
+        let (unsigned, signature) = bytes.split_at_mut(length);
+        signature.copy_from_slice(&author.sign(&digest(unsigned)));
+        Self::parse(bytes.into(), UnixTime::default())
     }
 
     /// The same bytes with another expiry. Signed records contain theirs, and are returned unchanged.
@@ -231,10 +214,8 @@ impl RawRecord {
     /// The first 96 bits of the [`digest`](Self::digest), and 32 zero bits: see [`summary`](crate::summary).
     #[must_use]
     pub fn mark(&self) -> u128 {
-        let [first, ..] = *self.digest().as_chunks::<16>().0 else {
-            return 0;
-        };
-        u128::from_be_bytes(first) & MARK_MASK
+        let digest = self.digest();
+        u128::from_be_bytes(core::array::from_fn(|index| digest[index])) & MARK_MASK
     }
 
     /// The version of a mutable record; for providers the second at which it was issued, 0 for immutable records.
@@ -249,84 +230,80 @@ impl RawRecord {
     /// The value, or a provider's payload.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        let (start, end) = self.value_range();
-        &self.bytes[start..end]
+        &self.bytes[self.value_range()]
     }
 
-    pub(super) fn value_bytes(&self) -> Bytes {
-        let (start, end) = self.value_range();
-        self.bytes.slice(start..end)
-    }
-
-    fn value_range(&self) -> (usize, usize) {
+    pub(super) fn value_range(&self) -> Range<usize> {
         match self.kind() {
-            Kind::Immutable => (IMMUTABLE_VALUE, self.bytes.len()),
+            Kind::Immutable => IMMUTABLE_VALUE..self.bytes.len(),
             Kind::Mutable => {
                 let salt = usize::from(self.bytes[MUTABLE_SALT - 1]);
-                (MUTABLE_SALT + salt, self.bytes.len() - SIGNATURE_BYTES)
+                MUTABLE_SALT + salt..self.bytes.len() - SIGNATURE_BYTES
             }
-            Kind::Provider => (PROVIDER_PAYLOAD, self.bytes.len() - SIGNATURE_BYTES),
+            Kind::Provider => PROVIDER_PAYLOAD..self.bytes.len() - SIGNATURE_BYTES,
         }
     }
 
     /// The time of the signature, as the author claims; `None` for immutable records.
     #[must_use]
     pub fn issued(&self) -> Option<UnixTime> {
-        self.signed().map(|signed| signed.issued)
+        self.is_signed()
+            .then(|| UnixTime::from_secs(self.u64_at(self.issued_offset())))
     }
 
     /// The owner or the provider; `None` for immutable records.
     #[must_use]
     pub fn author(&self) -> Option<PublicKey> {
-        self.signed().map(|signed| signed.author)
+        self.is_signed()
+            .then(|| PublicKey::from_bytes(self.array_at(AUTHOR)))
     }
 
     /// Whether this deletes a mutable record or withdraws an announcement.
     #[must_use]
     pub fn is_tombstone(&self) -> bool {
-        self.kind() != Kind::Immutable && self.bytes[2] & TOMBSTONE != 0
+        self.is_signed() && self.bytes[2] & TOMBSTONE != 0
     }
 
     /// The salt of a mutable record; empty for the other kinds.
     #[must_use]
     pub fn salt(&self) -> &[u8] {
         match self.kind() {
-            Kind::Mutable => &self.bytes[MUTABLE_SALT..self.value_range().0],
+            Kind::Mutable => &self.bytes[MUTABLE_SALT..self.value_range().start],
             Kind::Immutable | Kind::Provider => &[],
         }
     }
 
-    pub(super) fn provider_key(&self) -> Option<Key> {
-        let bytes = self.bytes.get(PROVIDER_PAYLOAD - 32..PROVIDER_PAYLOAD)?;
-        bytes.try_into().ok().map(Key::from_bytes)
+    /// The key of a provider record.
+    pub(super) fn provider_key(&self) -> Key {
+        Key::from_bytes(self.array_at(PROVIDER_PAYLOAD - 32))
     }
 
-    pub(super) fn signed(&self) -> Option<Signed> {
-        if self.kind() == Kind::Immutable {
-            return None;
-        }
-        let issued = self.u64_at(match self.kind() {
-            Kind::Provider => AFTER_AUTHOR,
-            Kind::Mutable | Kind::Immutable => AFTER_AUTHOR + 8,
-        });
-        Some(Signed {
-            author: PublicKey::from_bytes(self.bytes[AUTHOR..AFTER_AUTHOR].try_into().ok()?),
-            issued: UnixTime::from_secs(issued),
-            tombstone: self.is_tombstone(),
-            signature: self.bytes[self.bytes.len() - SIGNATURE_BYTES..].try_into().ok()?,
-        })
+    /// The bytes of a signed record before its signature, and the signature.
+    pub(super) fn split_signature(&self) -> (&[u8], [u8; SIGNATURE_BYTES]) {
+        let length = self.bytes.len() - SIGNATURE_BYTES;
+        (&self.bytes[..length], self.array_at(length))
     }
 
-    pub(super) fn unsigned_bytes(&self) -> &[u8] {
+    fn is_signed(&self) -> bool {
+        self.kind() != Kind::Immutable
+    }
+
+    /// Where a signed record has the time of its signature. Its expiry follows.
+    fn issued_offset(&self) -> usize {
         match self.kind() {
-            Kind::Immutable => &self.bytes,
-            Kind::Mutable | Kind::Provider => &self.bytes[..self.bytes.len() - SIGNATURE_BYTES],
+            Kind::Mutable => AFTER_AUTHOR + 8,
+            _ => AFTER_AUTHOR,
         }
     }
 
     fn u64_at(&self, offset: usize) -> u64 {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&self.bytes[offset..offset + 8]);
-        u64::from_be_bytes(bytes)
+        u64::from_be_bytes(self.array_at(offset))
+    }
+
+    /// A field whose presence [`parse`](Self::parse) has checked.
+    fn array_at<const N: usize>(&self, offset: usize) -> [u8; N] {
+        let mut bytes = [0; N];
+        bytes.copy_from_slice(&self.bytes[offset..offset + N]);
+        bytes
     }
 }

@@ -10,8 +10,12 @@ use super::{Kind, RawRecord, Record, RecordError};
 /// the one that expires later. So concurrent writers end with the same value on all nodes.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
-    let tombstone = |raw: &RawRecord| raw.signed().is_some_and(|signed| signed.tombstone);
-    (a.seq(), tombstone(a), a.value(), a.expiry()).cmp(&(b.seq(), tombstone(b), b.value(), b.expiry()))
+    (a.seq(), a.is_tombstone(), a.value(), a.expiry()).cmp(&(
+        b.seq(),
+        b.is_tombstone(),
+        b.value(),
+        b.expiry(),
+    ))
 }
 
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
