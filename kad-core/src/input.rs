@@ -2,9 +2,9 @@
 
 use alloc::vec::Vec;
 
-use crate::record::{RawRecord, Record, Verdict};
+use crate::record::{Record, Verdict};
 use crate::{
-    Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, Request, Response, Slot,
+    Contact, Difference, Duration, Failure, Fingerprint, Found, Key, Kind, NodeId, Request, Response,
     UnixTime,
 };
 
@@ -262,20 +262,6 @@ pub struct DueRecord {
     pub due: UnixTime,
     /// Whether this node published it.
     pub own: bool,
-}
-
-impl DueRecord {
-    /// The slot of the record.
-    #[must_use]
-    pub fn slot(&self) -> Slot {
-        self.record.slot()
-    }
-
-    /// The record as stored.
-    #[must_use]
-    pub const fn raw(&self) -> &RawRecord {
-        self.record.as_raw()
-    }
 }
 
 macro_rules! handle {

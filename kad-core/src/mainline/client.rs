@@ -1,5 +1,6 @@
 //! The client: operations, and the translation between KRPC and the state machine.
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
@@ -146,7 +147,7 @@ impl Client {
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {
-            core: Kademlia::new(id.to_key().to_node_id(), config.into(), seed, now),
+            core: Kademlia::new(id.to_node_id(), config.into(), seed, now),
             outbox: Outbox::new(),
             scope,
             secret,
@@ -174,7 +175,7 @@ impl Client {
             ..Operation::default()
         };
         let queries = addresses.iter().map(|address| (*address, query.clone()));
-        self.start(now, operation, queries.collect())
+        self.start(now, operation, queries)
     }
 
     /// Looks up the peers of an info hash.
@@ -184,11 +185,8 @@ impl Client {
 
     /// Asks one node for the peers of an info hash.
     pub fn get_peers_from(&mut self, now: Now, node: SocketAddr, info_hash: Id) -> OperationId {
-        self.start(
-            now,
-            Operation::default(),
-            alloc::vec![(node, Query::GetPeers(info_hash))],
-        )
+        let query = Query::GetPeers(info_hash);
+        self.start(now, Operation::default(), [(node, query)])
     }
 
     /// Announces this host as a peer, to the nearest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
@@ -231,13 +229,10 @@ impl Client {
         let Some(response) = Response::decode(datagram, from) else {
             return;
         };
-        let id = response.transaction;
-        if self
-            .transactions
-            .get(&id)
-            .is_some_and(|transaction| transaction.to == from)
-            && let Some(transaction) = self.transactions.remove(&id)
+        if let Entry::Occupied(entry) = self.transactions.entry(response.transaction)
+            && entry.get().to == from
         {
+            let transaction = entry.remove();
             self.on_response(now, &transaction, response);
             self.advance(now);
         }
@@ -253,7 +248,7 @@ impl Client {
                 self.transmit(now, id, transaction);
             }
         }
-        self.core.handle(now, Input::Timeout, &mut self.outbox);
+        self.handle(now, Input::Timeout);
         self.advance(now);
     }
 
@@ -274,7 +269,7 @@ impl Client {
             lookup: Some(query),
             ..Operation::default()
         };
-        self.start(now, operation, Vec::new())
+        self.start(now, operation, [])
     }
 
     /// Starts an operation, and sends its queries to single nodes.
@@ -282,18 +277,16 @@ impl Client {
         &mut self,
         now: Now,
         mut operation: Operation,
-        queries: Vec<(SocketAddr, Query)>,
+        queries: impl IntoIterator<Item = (SocketAddr, Query)>,
     ) -> OperationId {
         self.counter += 1;
         let id = OperationId(self.counter);
         if self.operations.len() < MAX_OPERATIONS {
-            if let Some(target) = operation.target() {
-                let command = Command::FindNode {
-                    target: target.to_key(),
-                };
-                operation
-                    .queries
-                    .push(self.core.query(now, command, &mut self.outbox));
+            if let Some(target) = operation.target().map(Id::to_key) {
+                let query = self
+                    .core
+                    .query(now, Command::FindNode { target }, &mut self.outbox);
+                operation.queries.push(query);
             }
             let timer = Timer::Retransmit(now.monotonic + RETRANSMIT_AFTER);
             for (to, query) in queries.into_iter().take(MAX_ANSWERS) {
@@ -303,6 +296,10 @@ impl Client {
         self.operations.insert(id, operation);
         self.advance(now);
         id
+    }
+
+    fn handle(&mut self, now: Now, input: Input<SocketAddr>) {
+        self.core.handle(now, input, &mut self.outbox);
     }
 
     /// Carries out the outputs of the state machine, and ends the operations that are complete.
@@ -317,8 +314,7 @@ impl Client {
                 }
                 crate::Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
-                    self.core
-                        .handle(now, Input::Store { id, reply }, &mut self.outbox);
+                    self.handle(now, Input::Store { id, reply });
                 }
                 crate::Output::Event(event) => {
                     let ended = event.ended().map(|ended| ended.query);
@@ -337,7 +333,10 @@ impl Client {
         };
         for (id, Operation { answers, .. }) in self.operations.extract_if(.., is_complete).collect::<Vec<_>>()
         {
-            self.update_id(&answers);
+            // Some nodes refuse ids that do not belong to the external address (BEP 42).
+            if let Some(address) = Answer::observed_by_most(&answers) {
+                self.id = self.id.for_address(address.ip());
+            }
             self.outputs.push_back(Output::Finished { id, answers });
         }
     }
@@ -348,12 +347,9 @@ impl Client {
         let (query, operation) = match *request {
             Request::Ping => (Some(Query::Ping), None),
             Request::FindNode { target, .. } => {
-                let target = Id::of_key(target);
-                match self
-                    .operations
-                    .iter_mut()
-                    .find(|(_, one)| one.target() == Some(target))
-                {
+                let target = Some(Id::of_key(target));
+                let mut operations = self.operations.iter_mut();
+                match operations.find(|(_, operation)| operation.target() == target) {
                     Some((id, operation)) => {
                         operation.sent += 1;
                         let query = operation.lookup.clone();
@@ -368,8 +364,7 @@ impl Client {
         let timer = Timer::Core(id, Id::of_key(to.id.to_key()));
         if !query.is_some_and(|query| self.send(now, to.address, query, operation, timer)) {
             let failure = Failure::Local;
-            self.core
-                .handle(now, Input::Failure { id, failure }, &mut self.outbox);
+            self.handle(now, Input::Failure { id, failure });
         }
     }
 
@@ -428,27 +423,23 @@ impl Client {
         let operation = transaction.operation.and_then(|id| self.operations.get(&id));
         let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
-        for &(id, address) in response
-            .nodes
-            .iter()
-            .filter(|(_, address)| !has_answered && is_usable(address))
-        {
-            if !closer.iter().any(|other| is_same_host(other.address, address)) {
-                closer.push(Contact::new(id.to_key().to_node_id(), address));
+        for &(id, address) in response.nodes.iter().filter(|_| !has_answered) {
+            if is_usable(&address) && !closer.iter().any(|other| is_same_host(other.address, address)) {
+                closer.push(Contact::new(id.to_node_id(), address));
             }
         }
         let mut pings = Vec::new();
         if let Timer::Core(request, expected) = transaction.timer {
             let input = transaction.input(now, request, expected, response.id, closer);
             let is_valid = matches!(input, Input::Response { .. });
-            self.core.handle(now, input, &mut self.outbox);
+            self.handle(now, input);
             if !is_valid {
                 return;
             }
         } else if let (Query::FindNode(_), Some(id)) = (&transaction.query, response.id) {
             // Only the state machine adds contacts, once they have answered it.
             closer.truncate(NAMED_PER_RESPONDER);
-            closer.push(Contact::new(id.to_key().to_node_id(), from));
+            closer.push(Contact::new(id.to_node_id(), from));
             let ping = |contact| self.core.query(now, Command::Ping { contact }, &mut self.outbox);
             pings.extend(closer.into_iter().map(ping));
         }
@@ -467,13 +458,6 @@ impl Client {
                 operation.add(answer.clone(), transaction.query.target());
                 operation.queries.append(&mut pings);
             }
-        }
-    }
-
-    /// Takes the id that belongs to the external address (BEP 42), as some nodes refuse other ones.
-    fn update_id(&mut self, answers: &[Answer]) {
-        if let Some(address) = Answer::observed_by_most(answers) {
-            self.id = self.id.for_address(address.ip());
         }
     }
 }

@@ -3,7 +3,7 @@
 use core::fmt;
 use core::net::IpAddr;
 
-use crate::{AddressGroups, ID_BYTES, Key};
+use crate::{AddressGroups, ID_BYTES, Key, NodeId};
 
 /// The id of a node, an info hash, or the target of an item.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,6 +29,10 @@ impl Id {
         let mut bytes = [0; ID_BYTES];
         bytes[..self.0.len()].copy_from_slice(&self.0);
         Key::from_bytes(bytes)
+    }
+
+    pub(super) fn to_node_id(self) -> NodeId {
+        self.to_key().to_node_id()
     }
 
     /// This id with the first 21 bits that BEP 42 derives from an address and the last byte of the id.

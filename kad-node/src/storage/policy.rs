@@ -231,7 +231,7 @@ impl Policy {
             StoreReply::Fetched { records, .. } => {
                 records.retain(|record| !denied.has(record.key(), record.as_raw()));
             }
-            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), due.raw())),
+            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), &due.record)),
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
                 let unwanted = self.unwanted.lock().unwrap_or_else(PoisonError::into_inner);
