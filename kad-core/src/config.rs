@@ -31,10 +31,9 @@ pub struct Config {
     /// Interval at which this node compares its records with those of other holders, and fetches missing ones. Default
     /// 1 h: half of the nodes of IPFS stay for less than 2 h, and a record has 20 holders.
     ///
-    /// The first comparison follows a twelfth of it after the start: nodes that leave earlier fetch nothing. After four
-    /// times this interval the node checks each record for which it is no longer responsible: if the responsible nodes
-    /// lack it, they get it. It repeats that every twelve intervals. That only matters if
-    /// all holders changed while a node was offline.
+    /// The first comparison runs 1/12 of the interval after the start, so nodes that leave earlier fetch nothing. After 4
+    /// intervals, and then every 12, the node checks the records for which it is no longer responsible, and sends them to
+    /// responsible nodes that lack them. That only matters if all holders changed while a node was offline.
     pub repair: Duration,
     /// Interval at which the node republishes its own records, or half of their lifetime if that is shorter. Default 24
     /// h (paper, section 2.5).
@@ -46,7 +45,7 @@ pub struct Config {
     pub tuning: Tuning,
 }
 
-/// The part of the [`Config`] that applications leave alone.
+/// The part of the [`Config`] that applications need not change.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Tuning {
@@ -57,7 +56,7 @@ pub struct Tuning {
     /// the most that S/Kademlia measured. Honest networks need none of them, and each costs some five requests.
     pub max_paths: usize,
     /// Sybil defence: whether writes and reads ask more than the k nearest nodes if these lie closer together than
-    /// chance explains, as ids do that were generated to hide a key. Default true: among honest nodes that concerns one
+    /// chance explains, as do ids that were generated to hide a key. Default true: among honest nodes it affects one
     /// lookup in a thousand.
     pub sybil_defence: bool,
     /// Request timeouts.
@@ -147,7 +146,7 @@ impl Config {
         self.repair.saturating_mul(4)
     }
 
-    /// The same after the first check, when the responsible nodes have had the record. Checks at the first interval were
+    /// The same after a check in which the responsible nodes had the record. Repeating it at the first interval caused
     /// a fifth of all bytes of repair (`kad-sim run durability`).
     pub(crate) fn stray_recheck(&self) -> Duration {
         self.repair.saturating_mul(12)

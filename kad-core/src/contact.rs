@@ -10,7 +10,7 @@ use crate::NodeId;
 /// The core stores, compares and returns addresses, and limits contacts by the groups of their addresses. It clones
 /// them often, so use an `Arc` for more than 16 bytes.
 pub trait Address: Clone + PartialEq + fmt::Debug {
-    /// The groups that limit how many contacts of one operator the table has; `None` for no limit, as on loopback and
+    /// The groups by which the table limits the contacts of one operator; `None` for no limit, as on loopback and
     /// in private networks.
     fn groups(&self) -> Option<AddressGroups> {
         None

@@ -62,7 +62,7 @@ impl<A: Address> Checked<A> {
         self
     }
 
-    /// The core, to read from.
+    /// The core.
     #[must_use]
     pub const fn machine(&self) -> &Kademlia<A> {
         &self.machine
@@ -144,39 +144,33 @@ impl<A: Address> Checked<A> {
         self.last = now;
     }
 
-    /// Checks the outputs behind the first `before`, and the counters.
+    /// Checks the outputs after the first `before`, and the counters.
     fn check(&mut self, out: &Outbox<A>, before: usize) {
         let count = out.len() - before;
         assert!(count <= MAX_OUTPUTS, "{count} outputs of one input");
         self.most_outputs = self.most_outputs.max(count);
-        let mut is_table_changed = false;
-        for output in out.iter().skip(before) {
-            self.note_output(output);
-            is_table_changed |= matches!(
-                output,
-                Output::Event(Event::ContactAdded(_) | Event::ContactRemoved(_))
-            );
-        }
+        let outputs = || out.iter().skip(before);
+        outputs().for_each(|output| self.note_output(output));
         assert_eq!(
             self.deadline,
             self.machine.next_deadline(),
             "the deadline changed without an output"
         );
         let table = self.machine.table();
-        match is_table_changed {
-            true => {
-                let table: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
-                assert_eq!(table, self.contacts, "the events describe another table");
-            }
-            false => assert_eq!(
-                table.len(),
-                self.contacts.len(),
-                "the table changed without an event"
-            ),
+        let changes_table = |output| {
+            matches!(
+                output,
+                &Output::Event(Event::ContactAdded(_) | Event::ContactRemoved(_))
+            )
+        };
+        if outputs().any(changes_table) {
+            let ids: BTreeSet<NodeId> = table.contacts().map(|entry| entry.contact.id).collect();
+            assert_eq!(ids, self.contacts, "the events describe another table");
         }
+        assert_eq!(table.len(), self.contacts.len(), "a table change has no event");
         let stats = self.machine.stats();
         assert_eq!(stats.in_flight, self.asked.len(), "requests in flight");
-        // Operations without a reply for [`QUERY_TIMEOUT`] count as failed.
+        // Operations without a reply for `QUERY_TIMEOUT` count as failed.
         let is_recent = |(since, _): &&(Instant, StoreOp)| self.last.monotonic.since(*since) < QUERY_TIMEOUT;
         let recent = self.storing.values().filter(is_recent).count();
         let operations = recent..=self.storing.len();
@@ -184,9 +178,9 @@ impl<A: Address> Checked<A> {
         // An OFFER is served by a query.
         assert!(
             self.owed.len() <= self.storing.len() + stats.queries,
-            "a request was forgotten"
+            "a request was lost"
         );
-        assert!(self.running.len() <= stats.queries, "a query was forgotten");
+        assert!(self.running.len() <= stats.queries, "a query was lost");
         // Twice those of the application with the repairs of its reads, republishing, one refresh, 64 OFFERs.
         let most = 2 * self.config.max_queries + MAX_REPUBLISHED_REGIONS + 1 + 64;
         assert!(stats.queries <= most, "{} queries", stats.queries);
@@ -241,7 +235,7 @@ impl<A: Address> Checked<A> {
             }
             Output::Store { id, op } => {
                 let before = self.storing.insert(*id, (self.last.monotonic, op.clone()));
-                assert!(before.is_none(), "{id:?} is under way twice");
+                assert!(before.is_none(), "{id:?} is in progress twice");
             }
             Output::Deadline(at) => self.deadline = *at,
             // One input can add and remove a contact; the table is compared after all outputs.

@@ -1,9 +1,10 @@
 //! Hashes and signatures.
 //!
-//! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So no value has the hash of a
-//! mutable key, and no chunk of a file that of an index. Signatures are Ed25519 over such a hash. They are checked
-//! strictly (no small-order keys) and one by one, because all nodes must agree on what is valid, and batch checks do
-//! not.
+//! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value cannot have the hash
+//! of a mutable key, nor a chunk of a file that of an index.
+//!
+//! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and one by one, because all
+//! nodes must agree on what is valid, and batch verification does not ensure that.
 
 use core::fmt;
 

@@ -11,7 +11,7 @@ use crate::crypto::{self, PublicKey};
 /// Bytes of an id, a key or a distance.
 pub const ID_BYTES: usize = 32;
 
-/// Bits of an id, a key or a distance, and the most buckets of a table.
+/// Bits of an id, a key or a distance, and the maximum number of buckets.
 pub const ID_BITS: u32 = 256;
 
 /// The text was not 64 hexadecimal digits.

@@ -25,7 +25,7 @@ pub enum Input<A> {
         authenticated: bool,
         /// Whether the sender is in client mode, in which it must not enter routing tables.
         client_mode: bool,
-        /// Names this request in the response. The driver never reuses it.
+        /// Identifies this request in the response. The driver never reuses it.
         reply_to: ReplyId,
         /// The request.
         request: Request,
@@ -54,8 +54,9 @@ pub enum Input<A> {
         sent: bool,
     },
     /// A contact that has moved ([`Event::ContactMoved`](crate::Event::ContactMoved)) still answers at its former
-    /// address. The table keeps that address, and ignores the other one for [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout). So a
-    /// second node with a copy of the key does not replace the first. Optional.
+    /// address. The table keeps that address, and ignores the other one for
+    /// [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout). So a second node with a copy of the key
+    /// does not replace the first. Optional.
     Stays {
         /// The contact at its former address.
         contact: Contact<A>,
@@ -97,7 +98,7 @@ pub enum Input<A> {
         /// Whether the node is in client mode.
         client_mode: bool,
     },
-    /// The latest [`Output::Deadline`](crate::Output::Deadline) has come.
+    /// The latest [`Output::Deadline`](crate::Output::Deadline) is reached.
     Timeout,
 }
 
@@ -135,7 +136,7 @@ pub enum Command<A> {
         /// Whether this node keeps a copy and republishes it.
         pin: bool,
         /// Acknowledgements for the query to end; `usize::MAX` waits for all.
-        /// [`Config::write_quorum`](crate::Config::write_quorum) is a good number.
+        /// [`Config::write_quorum`](crate::Config::write_quorum) is the usual choice.
         enough: usize,
     },
     /// Stores many records, with one lookup for each region of the key space that has any of them. Ends in
@@ -165,7 +166,7 @@ pub enum Command<A> {
         /// The key.
         target: Key,
     },
-    /// Gives the records of this node, which is about to leave, to the next nearest nodes that lack them. Ends in
+    /// Sends the records of this node, which is about to leave, to the next nearest nodes that lack them. Ends in
     /// [`Event::HandedOff`](crate::Event::HandedOff). Cancel it when the time is up.
     HandOff,
 }
@@ -201,7 +202,7 @@ pub const MAX_BULK: usize = 256;
 pub enum Read {
     /// At the first record. For immutable values, which the key verifies.
     First,
-    /// After responses of this many holders. The newest version wins, and holders of older ones get it.
+    /// After responses of this many holders. The newest version wins, and is sent to holders of older ones.
     Quorum(usize),
     /// When this many providers are known, and holders in three address groups have answered or none is left to ask.
     Gather(usize),
@@ -247,7 +248,7 @@ pub enum StoreReply {
 }
 
 impl StoreReply {
-    /// Whether the store has taken any of the records.
+    /// Whether the store has accepted any of the records.
     pub(crate) fn has_stored(&self) -> bool {
         matches!(self, Self::Put(verdicts) if verdicts.iter().any(Verdict::is_acknowledgement))
     }

@@ -7,7 +7,7 @@
 //! compares hashes of its records with its neighbours and fetches the difference. It stores its own records again twice
 //! a day.
 //!
-//! All of this is one function from an [`Input`] to [`Output`]s, and one timer. Its caller, the *driver*, has the
+//! All of this is one function from an [`Input`] to [`Output`]s, and one timer. Its caller, the *driver*, owns the
 //! socket, the clock and the store. The same code therefore runs over QUIC, over a transport of your own, and with a
 //! hundred thousand nodes in one simulation; the same inputs give the same outputs.
 //!
@@ -83,7 +83,7 @@
 //!     }
 //!     now.monotonic = now.monotonic + Duration::from_millis(1);
 //!     let (to, input) = link.pop_front().unwrap_or_else(|| {
-//!         // No message is on its way: go to the earlier deadline.
+//!         // No message is in transit: advance to the earlier deadline.
 //!         let node = u32::from(deadlines[1] < deadlines[0]);
 //!         now.monotonic = now.monotonic.max(deadlines[node as usize]);
 //!         (node, Input::Timeout)
@@ -97,57 +97,21 @@
 //!
 //! # Bounds
 //!
-//! Everything that grows has a limit:
+//! Everything that grows has a limit. `docs/bounds.md` lists the fixed ones; these follow from the [`Config`]:
 //!
 //! | what | limit | when reached |
 //! |---|---|---|
-//! | contacts of a bucket | [`TableConfig::bucket_size`](field@table::TableConfig::bucket_size), [`wide`](table::TableConfig::wide) | the new contact waits, the oldest is pinged |
-//! | contacts of a bucket near this node's id | [`TableConfig::neighbourhood`](table::TableConfig::neighbourhood), if that is more | the same |
-//! | contacts of a table | 65,535 | the same |
-//! | contacts that wait for a place in a bucket | [`TableConfig::replacements`](table::TableConfig::replacements) | the one that has waited longest is dropped |
-//! | share of a far bucket for faster contacts and for other address groups | [`TableConfig::proximity_share`](table::TableConfig::proximity_share) | only slower ones of these are replaced |
+//! | contacts of a bucket, and their replacements | [`TableConfig`](table::TableConfig) | the new contact becomes a replacement, and the oldest is pinged; the oldest replacement is dropped |
 //! | contacts of an address group | [`GroupLimits`](table::GroupLimits) | [`RejectReason::Diversity`](table::RejectReason) |
 //! | queries of the application | [`Config::max_queries`] | [`QueryError::TooMany`] |
-//! | queries, with the repairs that follow from reads | twice [`Config::max_queries`] | this repair is skipped |
-//! | time in which no peer takes or gives records of a query | [`QUERY_TIMEOUT`] | the query ends with what it has |
-//! | time in which the store answers | [`QUERY_TIMEOUT`] | the operation counts as failed |
-//! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
-//! | PINGs to new contacts in flight | 32 | the new contact is not pinged this time |
-//! | regions in which own records are republished at once | [`MAX_REPUBLISHED_REGIONS`] | the others wait in the store |
-//! | parts compared in one request | [`summary::MAX_COMPARED`] | [`Rejection::Malformed`]; an own query continues with the next request |
-//! | bucket refreshes at once | 1 | the other buckets wait |
-//! | samples of the size of the network | 32 | the oldest is dropped |
-//! | clock readings of contacts | 32 | the oldest is dropped |
+//! | queries, with read repairs and writes that continue in the background | twice [`Config::max_queries`] | the repair is skipped, the write is cancelled |
 //! | requests of a lookup in flight | [`Config::alpha`] a path; k near the target and when no response brings progress | the others wait |
-//! | late requests whose query has ended | 128 | they are cancelled, and their peers do not count as failed |
-//! | writes that continue in the background | with all queries twice [`Config::max_queries`] | they are cancelled |
-//! | candidates of a lookup | 10 k, at least [`MAX_SEEDS`] | the farthest that was not asked is dropped |
-//! | addresses tried for one candidate | 3 | the others are ignored |
-//! | paths of a lookup | [`MAX_PATHS`](lookup::MAX_PATHS) | the others are ignored |
-//! | contacts of a bootstrap | [`MAX_SEEDS`] | the others are ignored |
-//! | contacts in a response | [`MAX_CLOSER`] | the others are ignored |
-//! | records in a STORE or a response | [`MAX_RECORDS`], [`MAX_RECORD_BYTES`] | [`Rejection::Malformed`], or an invalid response |
+//! | requests of peers that wait for the store | [`Tuning::max_pending_requests`] | [`Rejection::Busy`] |
 //! | versions of a record stored for others | 16 and one each [`Tuning::rewrite_every`] | [`Verdict::RateLimited`] |
-//! | records whose write rate is known | 1,024 | the one that may be written soonest is dropped |
-//! | holders that a read reports | 128 | the others are not counted |
-//! | pages of providers that a read requests | 16 | the read ends with what it has |
-//! | value, salt, record | [`MAX_VALUE`], [`MAX_SALT`], [`MAX_RECORD`] | [`RecordError::TooLarge`] |
-//! | payload of a provider | [`MAX_PROVIDER_PAYLOAD`](record::MAX_PROVIDER_PAYLOAD) | [`RecordError::TooLarge`] |
-//! | clock skew of a record | [`MAX_CLOCK_SKEW`](record::MAX_CLOCK_SKEW) | [`RecordError::FromTheFuture`] |
-//! | timers handled by one [`Input::Timeout`] | 64 | the others follow a microsecond later |
 //!
-//! # Modules
+//! # Features
 //!
-//! | module | content |
-//! |---|---|
-//! | [`table`] | the contacts of a node: [`RoutingTable`](table::RoutingTable) |
-//! | [`lookup`] | one iterative lookup: [`Lookup`](lookup::Lookup) |
-//! | [`outcome`] | the results of queries |
-//! | [`record`] | what nodes store, and how it is verified: [`Record`], [`Rules`] |
-//! | [`crypto`] | hashes with domains, keys and signatures |
-//! | [`wire`] | messages as bytes (feature `wire`) |
-//! | `mainline` | a client of BitTorrent's DHT around the same state machine (feature `mainline`) |
-//! | [`contract`] | a checker for tests of drivers |
+//! `wire`: the codec. `mainline`: a client of BitTorrent's DHT around the same state machine. `std`: `Now::system`.
 #![no_std]
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]

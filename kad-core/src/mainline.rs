@@ -25,8 +25,8 @@
 //! | queries of one lookup | 200 | it finishes with what it has |
 //! | answers of one operation | 32, one of each host | the farthest is dropped |
 //! | bytes of a received datagram | 2,048 | it is ignored |
-//! | nodes in an answer | 16, one of each host | the others are ignored |
-//! | peers in an answer | 128 | the others are ignored |
+//! | nodes in a response | 16, one of each host | the others are ignored |
+//! | peers in a response | 128 | the others are ignored |
 
 mod client;
 mod id;

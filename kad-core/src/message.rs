@@ -42,7 +42,7 @@ pub enum Request {
         /// At most [`MAX_RECORDS`] and [`MAX_RECORD_BYTES`].
         entries: Vec<StoreEntry>,
     },
-    /// Stores immutable values by name, without their bytes. The receiver extends the lifetime of those that it has,
+    /// Stores immutable values by key, without their bytes. The receiver extends the lifetime of those that it has,
     /// and fetches the others from holders that it knows. It answers as to STORE, once the values are durable;
     /// [`Verdict::Wanted`] asks for the bytes. So a publisher uploads a value about once, whatever the number of
     /// replicas, and renews an existing value without its bytes.
@@ -110,7 +110,7 @@ pub enum Want {
 pub struct StoreEntry {
     /// The verified record, or the reason why it is invalid.
     pub record: Result<Record, crate::RecordError>,
-    /// Store only if no later version is held; 0 for none. Each holder checks it alone, so it is no consensus.
+    /// Store only if no later version is held; 0 for none. Each holder checks this independently.
     pub expected: Option<u64>,
 }
 

@@ -1,5 +1,5 @@
-//! The results of queries: one type for each [`Command`](crate::Command), and the [`Event`](crate::Event) of the same
-//! name has it inside a [`Finished`].
+//! The results of queries: one type for each [`Command`](crate::Command). The [`Event`](crate::Event) of the same
+//! name carries it in a [`Finished`].
 
 use alloc::vec::Vec;
 
@@ -94,7 +94,7 @@ pub struct Contacts<A> {
     pub took: Duration,
 }
 
-/// What a leaving node has given to others.
+/// What a leaving node has sent to others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HandedOff {
     /// Records that other nodes lacked and now have.
@@ -143,9 +143,9 @@ impl core::fmt::Display for QueryError {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.write_str(match self {
             Self::NoContacts => "this node knows no other node",
-            Self::TooMany => "too many queries are under way",
+            Self::TooMany => "too many queries are running",
             Self::Unanswered => "no node answered",
-            Self::Refused => "the node is there and refused",
+            Self::Refused => "the node refused the request",
             Self::NotAsked => "the node was not asked; try again later",
         })
     }

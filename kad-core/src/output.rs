@@ -16,7 +16,7 @@ pub enum Output<A> {
     /// Send a request to a peer. The driver passes one [`Input::Response`](crate::Input::Response) or
     /// [`Input::Failure`](crate::Input::Failure) for it, unless it is cancelled.
     Request {
-        /// Names the request in its response.
+        /// Identifies the request in its response.
         id: RequestId,
         /// The peer.
         to: Contact<A>,
@@ -37,7 +37,7 @@ pub enum Output<A> {
     },
     /// Execute an operation on the store. The driver passes one [`Input::Store`](crate::Input::Store) with the reply.
     Store {
-        /// Names the operation in its reply.
+        /// Identifies the operation in its reply.
         id: StoreId,
         /// The operation.
         op: StoreOp,
@@ -173,7 +173,7 @@ pub enum Event<A> {
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// The requests that continued after [`Stored`](Self::Stored) have ended. This has the final result and the total
+    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the final result and the total
     /// cost.
     Placed(Finished<outcome::Stored<A>>),
     /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
@@ -182,7 +182,7 @@ pub enum Event<A> {
         /// As [`Stats::clock_offset`](crate::Stats::clock_offset).
         offset: i64,
     },
-    /// The wall clock is right again.
+    /// The wall clock agrees with those of the contacts again.
     ClockRight,
     /// A signed record of this node expires soon and needs a new version.
     RepublishDue(Record),

@@ -1,4 +1,4 @@
-//! Records: all that the network stores.
+//! Records: the signed or content-addressed values that the network stores.
 //!
 //! The bytes of a record are the same in messages, on disk and under the signature; `docs/protocol.md` specifies them.
 //! There are two types, and [`Record::verify`] turns one into the other:

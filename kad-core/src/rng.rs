@@ -2,7 +2,7 @@
 
 use crate::{Distance, Duration};
 
-/// SplitMix64 (Steele, Lea and Flood 2014): 64 bits of state, full period, good enough to spread timers.
+/// SplitMix64 (Steele, Lea and Flood 2014): 64 bits of state, full period, good enough for jitter.
 #[derive(Debug, Clone)]
 pub(crate) struct Rng(u64);
 
@@ -19,7 +19,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A random distance whose first set bit is `index`: a point of that bucket, seen from the local id.
+    /// A random distance whose first set bit is `index`: a key of that bucket, relative to the local id.
     pub(crate) fn distance_in_bucket(&mut self, index: u32) -> Distance {
         let mut limbs = [self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()];
         for (i, limb) in limbs.iter_mut().enumerate() {

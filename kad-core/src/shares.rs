@@ -1,4 +1,4 @@
-//! Fair shares of a limited resource: when it is full, the address group with the largest share loses a place.
+//! Fair shares of a limited resource: when it is full, the address group with the largest share is evicted first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::array;
@@ -8,7 +8,7 @@ use crate::Source;
 /// The shares of address groups in a limited resource, such as connections, relayed sessions or records.
 ///
 /// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
-/// whole prefix has the share of one group, and within a group the largest part loses first.
+/// whole prefix has the share of one group, and within a group the largest part is evicted first.
 ///
 /// The share without a sender ([`Source::UNKNOWN`]) counts only if it is more than half of the total.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Shares {
         self.total
     }
 
-    /// The shares of the groups of a sender, widest first. The sender with the greatest value loses first.
+    /// The shares of the groups of a sender, widest first. The sender with the greatest value is evicted first.
     #[must_use]
     pub fn of(&self, source: Source) -> [u64; 4] {
         let mut groups = source.groups();
@@ -53,7 +53,7 @@ impl Shares {
         })
     }
 
-    /// The sender that gives way to a newcomer, whose amount is included, and whether it has the larger share.
+    /// The sender to evict for a new one, whose amount is already added, and whether it has the larger share.
     ///
     /// [`Source::UNKNOWN`] displaces others only up to the share of one sender. Otherwise records that a hostile
     /// neighbour offers for repair would halve the share of every group.
@@ -61,27 +61,26 @@ impl Shares {
     pub fn gives_way_to(&self, newcomer: Source) -> Option<(Source, bool)> {
         let largest = self.largest()?;
         let amount = |source: Source| self.amounts.get(&source.to_u64());
-        Some(
-            match newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
-                true => (newcomer, false),
-                false => (largest, self.of(largest) > self.of(newcomer)),
-            },
-        )
+        if newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
+            return Some((newcomer, false));
+        }
+        Some((largest, self.of(largest) > self.of(newcomer)))
     }
 
-    /// The sender that loses first: the largest one of the largest group.
+    /// The sender to evict first: the largest one of the largest group.
     #[must_use]
     pub fn largest(&self) -> Option<Source> {
         if self.of(Source::UNKNOWN)[0] > 0 {
             return Some(Source::UNKNOWN);
         }
         let mut group = ROOT;
-        while let Some((_, _, part)) = self
-            .ranking
-            .range((group, 0, 0)..(group, u64::MAX, 0))
-            .next_back()
-        {
-            group = *part;
+        let largest_part = |group| {
+            self.ranking
+                .range((group, 0, 0)..(group, u64::MAX, 0))
+                .next_back()
+        };
+        while let Some(&(_, _, part)) = largest_part(group) {
+            group = part;
         }
         (group != ROOT).then_some(Source::new(group))
     }
@@ -104,9 +103,9 @@ impl Shares {
     }
 }
 
-/// The member that leaves a full list. `all` has its members and the new one, each with its sender and a rank, such as
+/// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such as
 /// its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank
-/// leaves.
+/// is evicted.
 pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     // A list that is searched once needs no ranking.
     let mut shares = Shares::default();
@@ -122,7 +121,7 @@ pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clo
         .map(|(member, _)| member)
 }
 
-/// Whether a newcomer gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
+/// Whether a sender gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
 /// permit in use.
 ///
 /// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
@@ -191,7 +190,7 @@ mod tests {
             let oracle = (0..all.len()).filter(|n| Some(held(all[*n])) == most).min();
             prop_assert_eq!(oldest, oracle);
             all.iter().for_each(|ip| shares.take(Source::of_host(*ip), 3));
-            prop_assert!(shares.amounts.is_empty() && shares.ranking.is_empty(), "nothing is left behind");
+            prop_assert!(shares.amounts.is_empty() && shares.ranking.is_empty(), "no entries are left");
         }
     }
 

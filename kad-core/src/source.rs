@@ -4,10 +4,10 @@ use core::net::IpAddr;
 
 use crate::{Address, AddressGroups, Contact, NodeId};
 
-/// Marks a tag without wider groups: that of a node id or of a private address.
+/// Marks a sender without wider groups: that of a node id or of a private address.
 const ALONE: u64 = 1 << 63;
 
-/// The sender of a record, as a number that all nodes of one site share. A store limits the share of each site with it.
+/// The sender of a record, as a number that all nodes of one address group share. A store limits the share of each.
 /// Two senders may have the same number by chance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Source(u64);
@@ -28,7 +28,7 @@ impl Source {
         self.0
     }
 
-    /// The sender tag of a peer: the site of its address ([`AddressGroups::narrow`](crate::AddressGroups)), as ids cost
+    /// A peer as a sender: the /24 or /48 of its address ([`AddressGroups::narrow`](crate::AddressGroups)), as ids cost
     /// nothing. Where addresses have no groups, as on loopback and in private networks, each peer has its own.
     #[must_use]
     pub fn of<A: Address>(peer: &Contact<A>) -> Self {
@@ -38,14 +38,14 @@ impl Source {
         }
     }
 
-    /// The sender tag of a peer whose address has no groups.
+    /// A peer whose address has no groups, as a sender.
     #[must_use]
     pub const fn of_id(peer: NodeId) -> Self {
         let [a, b, c, d] = peer.to_key().to_limbs();
         Self(ALONE | (a ^ b ^ c ^ d))
     }
 
-    /// The sender tag of a host: its IPv4 address or its IPv6 /64.
+    /// A host as a sender: its IPv4 address or its IPv6 /64.
     #[must_use]
     pub fn of_host(ip: IpAddr) -> Self {
         let local = || match ip.to_canonical() {

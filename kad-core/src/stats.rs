@@ -8,7 +8,7 @@ use crate::{Duration, NetworkSize, RecordError, Verdict};
 pub struct Stats {
     /// Contacts in the table now.
     pub contacts: usize,
-    /// Queries under way now, the node's own included.
+    /// Queries running now, the node's own included.
     pub queries: usize,
     /// Requests in flight now.
     pub in_flight: usize,
@@ -57,7 +57,7 @@ pub struct Stats {
     pub contacts_removed: u64,
     /// Of these, contacts that a faster one replaced.
     pub proximity_swaps: u64,
-    /// Of these, contacts that one from an empty part of the bucket replaced.
+    /// Of these, contacts that were replaced to fill a gap in their bucket.
     pub spread_swaps: u64,
     /// Own records that were republished one by one, as their nearest nodes looked like a Sybil cluster.
     pub replications: u64,

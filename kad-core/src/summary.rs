@@ -49,16 +49,16 @@ pub const MAX_PREFIX_BITS: u8 = 64;
 /// The most prefixes in one COMPARE: more than a node is responsible for.
 pub const MAX_COMPARED: usize = 64;
 
-/// The marks of up to 64 records are listed: 768 bytes, where sixteen fingerprints take 528 and a further question.
+/// The marks of up to 64 records are listed: 768 bytes, where sixteen fingerprints take 528 and a further request.
 pub const LISTED: usize = 64;
 
 /// The most marks listed for one prefix: twice the providers that a store keeps for one key by default.
 pub const MAX_LISTED: usize = 512;
 
-/// The most marks in one answer, 24 KiB; parts beyond are answered with their fingerprints.
+/// The most marks in one response, 24 KiB; further parts are answered with their fingerprints.
 pub const MAX_MARKS: usize = 2048;
 
-/// Records whose marks are hashed at once in a [`Fingerprint`]; a set of more is halved.
+/// Records whose marks are hashed at once in a [`Fingerprint`]; a larger set is split in two.
 pub const LEAF: usize = 32;
 
 /// All keys that begin with some bits.
@@ -87,13 +87,13 @@ impl Prefix {
         }
     }
 
-    /// The bits that count, from the top; the others are zero.
+    /// The bits of the prefix, from the top; the others are zero.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.bits
     }
 
-    /// How many bits count, at most [`MAX_PREFIX_BITS`].
+    /// The length in bits, at most [`MAX_PREFIX_BITS`].
     #[must_use]
     pub const fn len(self) -> u8 {
         self.length
@@ -123,7 +123,7 @@ impl Prefix {
         Key::from_limbs([self.bits | !Self::mask(self.length), u64::MAX, u64::MAX, u64::MAX])
     }
 
-    /// Its two halves; `None` where it is as long as one can be.
+    /// Its two halves; `None` if it has the maximum length.
     #[must_use]
     pub const fn halves(self) -> Option<[Self; 2]> {
         if self.length == MAX_PREFIX_BITS {
@@ -134,7 +134,7 @@ impl Prefix {
         Some([Self { length, ..self }, Self { bits: one, length }])
     }
 
-    /// The sixteen parts of it in the order of their keys; `None` where it is too long to be cut.
+    /// Its 16 parts in the order of their keys; `None` if it is too long to be split.
     #[must_use]
     pub fn parts(self) -> Option<[Self; PARTS]> {
         let length = self.length + PART_BITS;
@@ -159,11 +159,11 @@ impl Prefix {
 pub struct Segment {
     /// How many nodes hold the records.
     pub replicas: ReplicaClass,
-    /// What their keys begin with.
+    /// The prefix of their keys.
     pub prefix: Prefix,
 }
 
-/// The segment of those that [all](ReplicaClass::All) holders have.
+/// The segment of the records with [k replicas](ReplicaClass::All).
 impl From<Prefix> for Segment {
     fn from(prefix: Prefix) -> Self {
         Self {
@@ -180,7 +180,7 @@ impl Segment {
         self.replicas == record.replicas() && self.prefix.contains(record.key())
     }
 
-    /// The sixteen [parts](Prefix::parts) of it.
+    /// Its 16 [parts](Prefix::parts).
     #[must_use]
     pub fn parts(self) -> Option<[Self; PARTS]> {
         let parts = self.prefix.parts()?;
@@ -188,7 +188,7 @@ impl Segment {
     }
 }
 
-/// Where a record stands in the tree of a [`Fingerprint`]: the first 64 bits of its key, then its mark.
+/// The position of a record in the tree of a [`Fingerprint`]: the first 64 bits of its key, then its mark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position([u64; 3]);
 
@@ -235,7 +235,7 @@ impl Position {
     }
 }
 
-/// The number of records in a set, and the root of their Merkle tree: see [`summary`](self).
+/// The number of records in a set, and the root of their Merkle tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Fingerprint {
     /// The number of records, at most [`u32::MAX`].
@@ -245,8 +245,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// Of records in any order, each given by the first 64 bits of its key and its mark. It takes time in proportion to
-    /// their number; an index that keeps the hashes of its nodes is faster.
+    /// The fingerprint of records in any order, each given by the first 64 bits of its key and its mark. It takes linear
+    /// time; an index that keeps the hashes of its nodes is faster.
     #[must_use]
     pub fn of(records: impl IntoIterator<Item = (u64, u128)>) -> Self {
         let positions = records.into_iter().map(|(key, mark)| Position::new(key, mark));
@@ -264,11 +264,11 @@ impl Fingerprint {
                     positions.split_at(positions.partition_point(|position| !position.bit(bit)));
                 Self::inner(Self::of_sorted(zeros), Self::of_sorted(ones))
             }
-            few => Self::leaf(few),
+            _ => Self::leaf(positions),
         }
     }
 
-    /// Of at most [`LEAF`] records, whose positions are ascending.
+    /// The fingerprint of at most [`LEAF`] records, whose positions are ascending.
     #[must_use]
     pub fn leaf(positions: &[Position]) -> Self {
         let mut marks = [[0; MARK_BYTES]; LEAF];
@@ -278,15 +278,15 @@ impl Fingerprint {
         let (count, marks) = (positions.len() as u32, marks.as_flattened());
         let hash = match positions.len() {
             0 | 1 => core::array::from_fn(|byte| marks[byte]),
-            some => hash(
+            length => hash(
                 Domain::Fingerprint,
-                &[&count.to_be_bytes(), &marks[..MARK_BYTES * some.min(LEAF)]],
+                &[&count.to_be_bytes(), &marks[..MARK_BYTES * length.min(LEAF)]],
             ),
         };
         Self { count, hash }
     }
 
-    /// Of more than [`LEAF`] records, from the fingerprints of those with a 0 and of those with a 1 at the first bit in
+    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a 1 at the first bit in
     /// which they differ.
     #[must_use]
     pub fn inner(zeros: Self, ones: Self) -> Self {
@@ -299,7 +299,7 @@ impl Fingerprint {
     }
 }
 
-/// How what a node holds under a prefix differs from what the requester holds there.
+/// How the records of a node under a prefix differ from those of the requester.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Difference {
     /// Both hold the same records.

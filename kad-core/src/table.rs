@@ -5,7 +5,7 @@
 //! recently seen first. Replacements are in a second array of the same order.
 //!
 //! A contact enters only after it has answered this node ([`RoutingTable::answered`]). A full bucket keeps its live
-//! contacts, because nodes that were online for long stay online (paper, figure 1), and because an attacker could
+//! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
 //! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
 //! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
 //! bucket lacks (`table/spread.rs`) and to faster ones (`table/proximity.rs`).
@@ -33,11 +33,11 @@ pub struct RoutingTable<A> {
     config: TableConfig,
     /// The contacts.
     live: Buckets<TableEntry<A>>,
-    /// Contacts that answered when their bucket was full, least recently seen first.
+    /// The replacement caches: contacts that answered when their bucket was full, least recently seen first.
     waiting: Buckets<TableEntry<A>>,
 }
 
-/// What a response of a contact has changed.
+/// The effect of a response on the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum InsertResult<A> {
@@ -83,7 +83,7 @@ pub enum RejectReason {
     Diversity,
 }
 
-/// What a failure of a contact has changed.
+/// The effect of a failed request on the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum RemoveResult<A> {
@@ -91,9 +91,9 @@ pub enum RemoveResult<A> {
     Unknown,
     /// It stays until it fails again.
     Kept,
-    /// It is gone.
+    /// It was removed.
     Removed {
-        /// The replacement that took its place: PING it. If there is none, there may be a
+        /// The replacement that entered instead: PING it. If there is none, there may be a
         /// [candidate](RoutingTable::candidate).
         promoted: Option<Contact<A>>,
     },
@@ -141,20 +141,20 @@ impl<A: Address> RoutingTable<A> {
         self.live.all().iter().map(TableEntry::entry)
     }
 
-    /// Contacts in a bucket. They may be more than its capacity where all of them are neighbours: at most
+    /// Contacts in a bucket. They may exceed its capacity if all of them are neighbours: at most
     /// [`TableConfig::neighbourhood`].
     #[must_use]
     pub fn bucket_len(&self, bucket: u32) -> usize {
         self.live.bucket(bucket).len()
     }
 
-    /// How many contacts a bucket takes.
+    /// The capacity of a bucket.
     #[must_use]
     pub fn bucket_capacity(&self, bucket: u32) -> usize {
         self.config.bucket_size(bucket)
     }
 
-    /// Whether a bucket takes one more contact.
+    /// Whether a bucket is below its capacity.
     #[must_use]
     pub fn has_room(&self, bucket: u32) -> bool {
         self.bucket_len(bucket) < self.bucket_capacity(bucket) && !self.live.is_full()
@@ -259,7 +259,7 @@ impl<A: Address> RoutingTable<A> {
     }
 
     /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `fresh` or later
-    /// takes its place: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
+    /// enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
     /// see [`candidate`](Self::candidate).
     pub fn remove(&mut self, fresh: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {

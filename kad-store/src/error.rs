@@ -38,13 +38,13 @@ pub enum StoreError {
     },
     /// [`MAX_BATCH_SLOTS`](crate::MAX_BATCH_SLOTS) or [`MAX_BATCH_BYTES`](crate::MAX_BATCH_BYTES) is reached. The
     /// operation changed nothing: flush, then repeat it.
-    #[error("the store has to be flushed before it takes more")]
+    #[error("the store must be flushed before further writes")]
     BatchFull,
     /// The [`Store`](crate::Store) of this reader was dropped.
     #[error("the store is closed")]
     Closed,
     /// An I/O error, such as a full disk or a missing permission.
-    #[error("the disk refused: {0}")]
+    #[error("the store cannot access the disk: {0}")]
     Io(#[from] io::Error),
     /// Any other error of the database.
     #[error("the backend failed: {0}")]

@@ -325,7 +325,7 @@ fn cannot_open(path: &Path, error: DatabaseError) -> StoreError {
     }
 }
 
-/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not end the node.
+/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not stop the node.
 ///
 /// This is unwind-safe: the state of this module changes only after redb has returned, and redb refuses operations on
 /// locks that a panic has poisoned.

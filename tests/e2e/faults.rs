@@ -51,7 +51,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     assert_eq!(stores(), json!(false));
     let status = run(&["status", "--json", "--data", path(dir.path())]);
     assert_eq!(status.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&status.stdout).contains("the disk refused"));
+    assert!(String::from_utf8_lossy(&status.stdout).contains("cannot access the disk"));
     assert_eq!(run(&["get", &at, &before]).text(), "before");
 
     limit_files(&daemon, "unlimited");

@@ -26,7 +26,7 @@ const MAX_OPERATIONS: usize = 32;
 /// Answers of one operation, and addresses that it asks directly. The farthest answer is dropped.
 const MAX_ANSWERS: usize = 32;
 
-/// Queries of one lookup, which needs 20 to 60 unless nodes keep naming nearer ones.
+/// Queries of one lookup, which needs 20 to 60 unless nodes keep returning nearer ones.
 const MAX_LOOKUP_QUERIES: usize = 200;
 
 /// Datagrams that may be sent at once. After that, one may be sent each [`SEND_INTERVAL`].
@@ -39,13 +39,13 @@ const RETRANSMIT_AFTER: Duration = Duration::from_millis(1500);
 /// Contacts with which a bootstrap is complete, so that a lookup does not depend on a single node.
 const ENOUGH_CONTACTS: usize = 4;
 
-/// Nodes named by one responder that a bootstrap tries, so that no single node chooses the contacts.
+/// Nodes returned by one responder that a bootstrap tries, so that no single node chooses the contacts.
 const NAMED_PER_RESPONDER: usize = 2;
 
 /// Interval of PINGs to idle contacts. No other node depends on the table of a client.
 const REFRESH: Duration = Duration::from_secs(24 * 3600);
 
-/// Names an operation in [`Output::Finished`].
+/// Identifies an operation in [`Output::Finished`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(u64);
 
@@ -85,7 +85,7 @@ pub struct Answer {
     token: Option<Vec<u8>>,
 }
 
-/// A read-only node of the Mainline DHT in one address family; see the [module](super).
+/// A read-only node of the Mainline DHT in one address family.
 #[derive(Debug)]
 pub struct Client {
     core: Kademlia<SocketAddr>,
@@ -135,7 +135,7 @@ enum Timer {
 
 impl Client {
     /// A client without contacts. It sends only to addresses in `scope`: [`Scope::Global`] for the public DHT, as
-    /// hosters take packets to private addresses for port scans. `secret` must be random, as it makes responses hard
+    /// hosting providers treat packets to private addresses as port scans. `secret` must be random, as it makes responses hard
     /// to forge.
     #[must_use]
     pub fn new(scope: Scope, secret: [u8; 32], now: Now) -> Self {
@@ -190,7 +190,7 @@ impl Client {
     }
 
     /// Announces this host as a peer, to the nearest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
-    /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes forget an
+    /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes drop an
     /// announcement after about half an hour.
     pub fn announce(
         &mut self,
@@ -419,7 +419,7 @@ impl Client {
         response.peers.retain(is_usable);
         response.peers.sort_unstable();
         response.peers.dedup();
-        // Otherwise a host could name itself under ever nearer ids, with made-up nodes each time.
+        // Otherwise a host could return itself under ever nearer ids, with made-up nodes each time.
         let operation = transaction.operation.and_then(|id| self.operations.get(&id));
         let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
@@ -536,7 +536,7 @@ impl Transaction {
     }
 }
 
-/// The queries that write to the nearest nodes that gave a token; a node without room gives none. Ids can be chosen
+/// The queries that write to the nearest nodes that gave a token; a full node gives none. Ids can be chosen
 /// freely, so the nearest nodes whose ids belong to their addresses get the write too.
 fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAddr, Query)> {
     let (mut queries, mut valid) = (Vec::new(), 0);

@@ -31,16 +31,16 @@ pub enum RecordError {
 impl fmt::Display for RecordError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Malformed => "the bytes are no record",
+            Self::Malformed => "the bytes are not a record",
             Self::UnknownVersion => "unknown version of the record layout",
             Self::UnknownKind => "unknown kind of record",
             Self::TooLarge => "the value is larger than the network allows",
             Self::WrongKey => "the value does not hash to the key",
             Self::BadSignature => "the signature does not verify",
             Self::Expired => "the record has expired",
-            Self::BadLifetime => "the lifetime is not one that the network allows",
+            Self::BadLifetime => "the network does not allow this lifetime",
             Self::FromTheFuture => "the record was issued in the future",
-            Self::Denied => "the node does not want such a record",
+            Self::Denied => "the node's policy denies the record",
         })
     }
 }

@@ -21,8 +21,8 @@ pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
 /// transaction as the write.
 ///
-/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version is no sign
-/// of another writer: the holder has missed a write, or has joined since.
+/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version does not
+/// indicate another writer: the holder has missed a write, or has joined since.
 #[must_use]
 pub fn judge(held: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
     let current = held.map_or(0, RawRecord::seq);
@@ -78,7 +78,7 @@ impl Verdict {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the node declines to hold records under this key, so that the next nearest node takes its place.
+    /// Whether the node declines to hold records under this key, so that the next nearest node stores them instead.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)

@@ -70,7 +70,7 @@ impl<T> Buckets<T> {
         &mut self.items[range]
     }
 
-    /// Where the items of a bucket lie; an empty range for one that does not exist.
+    /// The positions of the items of a bucket; an empty range for one that does not exist.
     pub(super) fn range(&self, index: u32) -> Range<usize> {
         let rank = self.rank(index);
         let start = rank

@@ -27,7 +27,7 @@ pub struct TableConfig {
     pub replacements: usize,
     /// Consecutive failed requests that remove a contact, at most 127. Default 2, which allows for a lost packet.
     pub failures: u8,
-    /// How many contacts of one address group there may be, in global scope.
+    /// Limits for the contacts of one address group, in global scope.
     pub groups: GroupLimits,
     /// Leading zero bits that the puzzle hash of an id must have. Default 0.
     pub puzzle_bits: u32,
@@ -37,13 +37,13 @@ pub struct TableConfig {
 /// addresses outside of global scope are never limited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupLimits {
-    /// Of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as discv5 and Ethereum's discv4 have it.
+    /// Contacts of one IPv4 /24 or IPv6 /48 in a bucket. Default 2, as in Ethereum's discv4 and discv5.
     pub narrow_per_bucket: usize,
-    /// Of one IPv4 /24 or IPv6 /48 in the table. Default 10, as discv5 and Ethereum's discv4 have it.
+    /// Contacts of one IPv4 /24 or IPv6 /48 in the table. Default 10, as in Ethereum's discv4 and discv5.
     pub narrow_per_table: usize,
-    /// Of one IPv4 /16 or IPv6 /32 in a bucket. Default 5: a quarter of a bucket of 20.
+    /// Contacts of one IPv4 /16 or IPv6 /32 in a bucket. Default 5: a quarter of a bucket of 20.
     pub wide_per_bucket: usize,
-    /// Of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000 nodes.
+    /// Contacts of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000 nodes.
     pub wide_per_table: usize,
 }
 
@@ -134,7 +134,7 @@ impl TableConfig {
         Self { wide, groups, ..self }
     }
 
-    /// How many contacts a bucket takes.
+    /// The capacity of a bucket.
     #[must_use]
     pub fn bucket_size(&self, bucket: u32) -> usize {
         self.wide

@@ -1,6 +1,6 @@
 //! The neighbourhood: the contacts nearest to this node's id, without gaps.
 //!
-//! A node names the holders of keys near its id, is one of them, and compares its records with the others. So it must
+//! A node returns the holders of keys near its id, is one of them, and compares its records with the others. So it must
 //! know all of its k nearest nodes. Plain buckets do not ensure that: the k nearest fill the deepest buckets and a part
 //! of one that may be full of farther nodes that came first. Of the nodes of IPFS, 61 % knew all of their 20 nearest in
 //! 2022.
@@ -10,7 +10,7 @@
 //! [`neighbourhood`](super::TableConfig::neighbourhood) nearest in the table is a *neighbour*, and a new neighbour
 //! enters even if its bucket is full:
 //!
-//! - It replaces the farthest contact of the bucket that is no neighbour, preferably one that failed lately.
+//! - It replaces the farthest contact of the bucket that is not a neighbour, preferably one that failed lately.
 //! - If the bucket has neighbours only, it grows. So no bucket is larger than its configured size or the neighbourhood,
 //!   whichever is larger. With the defaults, both are k and no bucket grows.
 //!
@@ -28,7 +28,7 @@ impl<A: Address> RoutingTable<A> {
         self.in_nearer_buckets(index) < neighbourhood && self.nearer(index, self.distance(id)) < neighbourhood
     }
 
-    /// The place in its bucket that a new neighbour takes; `None` if all contacts there remain neighbours.
+    /// The position in its bucket of the contact that a new neighbour replaces; `None` if all contacts there remain neighbours.
     pub(super) fn replaced_by_neighbour(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         let newcomer = self.distance(newcomer);
         let farthest = |flagged: bool| {

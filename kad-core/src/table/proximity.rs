@@ -12,14 +12,14 @@
 //! - **Protected contacts.** Only a share of a bucket is open to proximity
 //!   ([`TableConfig::proximity_share`](super::TableConfig::proximity_share), half by default). When proximity replaces
 //!   the first contact of a bucket, all others there are protected. Protected contacts are replaced, the slowest first,
-//!   only while there are more of them than the rest of the bucket has places. After that, they leave only by failing.
+//!   only while there are more of them than the rest of the bucket holds. After that, they leave only by failing.
 //!   Contacts that entered by proximity are not protected, and later ones are only while there are fewer protected
 //!   contacts than that. So in a bucket that was full of honest contacts that stay, an attacker cannot replace this
 //!   share.
 //! - **Address groups.** Their limits apply before this rule.
 //! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the nearest nodes count, and the
 //!   result must not depend on the position of this node in the network.
-//! - **Spread.** The only contact of a region of the bucket is not replaced by one of another region (`spread.rs`), and
+//! - **Gaps.** The only contact of a region of the bucket is not replaced by one of another region (`spread.rs`), and
 //!   that rule uses the same share.
 //! - **Measurements.** Contacts without a round trip neither replace nor are replaced, and replacements keep their
 //!   smoothed round trip, so that one fast response does not swap the same two contacts again and again.
@@ -36,7 +36,7 @@ const CLEARLY_FASTER: (u64, u64) = (3, 4);
 const NEIGHBOURHOODS_KEPT: usize = 2;
 
 impl<A: Address> RoutingTable<A> {
-    /// The place in its full bucket that a new contact takes because it is faster: that of the slowest it may replace.
+    /// The position in its full bucket of the slowest contact that a faster new one may replace.
     pub(super) fn replaced_by_faster(&self, index: u32, newcomer: &TableEntry<A>) -> Option<usize> {
         let rtt = newcomer.rtt()?;
         if self.config.proximity_share == 0 || !self.is_far(index) {

@@ -1,32 +1,32 @@
-//! Spread: a far bucket has contacts from all over its part of the key space.
+//! Gap filling: a far bucket has contacts from all over its part of the key space.
 //!
-//! The use of a far bucket to a lookup is how near its nearest contact is to the target. Among k random ids of a part
+//! A far bucket helps a lookup by how near its nearest contact is to the target. Among k random ids of a part
 //! of the key space that is `m_k` bits on average beyond those of the bucket itself (4.7 for k = 20). But a joining
 //! node fills a bucket by looking up one random point, which finds twenty nodes close together that are worth little
 //! more than one. In simulations (`hop-law`) such buckets had contacts in 3 of 16 regions, and a lookup among 10,000
 //! nodes took 3.1 hops instead of 2.5.
 //!
-//! So a bucket is divided into *regions*, by the bits of the distance that follow the bucket's own: as many as it has
-//! places, rounded down to a power of two. A contact from a region without contacts replaces one from a region that has
+//! So a bucket is divided into *regions*, by the bits of the distance that follow the bucket's own: as many as its
+//! capacity, rounded down to a power of two. A contact from a region without contacts replaces one from a region that has
 //! several. Such contacts appear while the network is used, and each replacement fills a region and empties none.
 //!
 //! # Limits
 //!
-//! An attacker who chooses ids for empty regions enters without waiting for a free place. So this rule has the limits
+//! An attacker who chooses ids for empty regions enters although the bucket is full. So this rule has the limits
 //! of `proximity.rs` and shares its budget: it replaces only contacts that are not protected, at most
 //! [`proximity_share`](super::TableConfig::proximity_share) of a bucket, and its contacts are not protected. In a
-//! bucket that is spread it replaces none. It replaces contacts that failed lately first, then the slowest, then those
+//! bucket without gaps it replaces none. It replaces contacts that failed lately first, then the slowest, then those
 //! of the region with the most contacts, and of these the last that answered, so that frequent requests are no
 //! advantage. Limits of address groups apply before, and the neighbourhood is not changed.
 
 use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};
 
-/// A bucket has at most 2^6 regions: wide buckets of more than 64 places gain little from more.
+/// A bucket has at most 2^6 regions: wide buckets of more than 64 contacts gain little from more.
 const MOST_REGION_BITS: u32 = 6;
 
 impl<A: Address> RoutingTable<A> {
-    /// The place in its full bucket that a new contact takes because its region has no contacts.
+    /// The position in its full bucket of the contact that a new one from an empty region replaces.
     pub(super) fn replaced_by_gap_filler(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         if !self.config.spread || !self.is_far(index) {
             return None;
@@ -62,8 +62,12 @@ impl<A: Address> RoutingTable<A> {
     }
 
     fn region(&self, index: u32, id: NodeId) -> usize {
-        let places = self.config.bucket_size(index).max(1);
-        bits(self.distance(id), index + 1, places.ilog2().min(MOST_REGION_BITS))
+        let capacity = self.config.bucket_size(index).max(1);
+        bits(
+            self.distance(id),
+            index + 1,
+            capacity.ilog2().min(MOST_REGION_BITS),
+        )
     }
 }
 
