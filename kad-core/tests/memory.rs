@@ -11,7 +11,7 @@ use kad_core::{
     RequestId, Response, UnixTime,
 };
 
-/// Counts what this thread holds and how often it asks for more.
+/// Counts the allocated bytes and the allocations of this thread.
 struct Counting;
 
 thread_local! {
@@ -24,13 +24,13 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.set(HELD.get().wrapping_add(layout.size()));
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
-        // SAFETY: as the caller promised us.
+        // SAFETY: the caller upholds the contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         HELD.set(HELD.get().wrapping_sub(layout.size()));
-        // SAFETY: as the caller promised us.
+        // SAFETY: the caller upholds the contract.
         unsafe { System.dealloc(memory, layout) }
     }
 }
@@ -111,7 +111,7 @@ fn a_machine_among_100_000_takes_22_kibibytes() {
     drop(full(&mut outbox, &config)); // The outbox has grown; it is the driver's, for any number of machines.
     let before = HELD.get();
     let mut machine = full(&mut outbox, &config);
-    // A lookup has come and gone, so that all scratch memory is there.
+    // Run a lookup first, so that all scratch memory is allocated.
     let command = Command::FindNode {
         target: Key::default(),
     };

@@ -1,4 +1,4 @@
-//! Records: what is made verifies, what was tampered with does not, and all nodes agree on which of two wins.
+//! Records: new ones verify, altered ones do not, and all nodes agree on which of two wins.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -76,7 +76,7 @@ fn one_of_each() -> [Record; 8] {
     ]
 }
 
-/// As a peer gets it: the bytes, and for immutable records the life that is left.
+/// As a peer gets it: the bytes, and for immutable records the remaining lifetime.
 fn received(record: &Record, rules: &Rules, now: UnixTime) -> Result<Record, RecordError> {
     Record::verify(
         RawRecord::parse(record.as_bytes().clone(), record.expiry())?,
@@ -131,7 +131,7 @@ fn a_signature_is_bound_to_its_kind() {
 #[test]
 fn a_changed_byte_is_a_bad_signature_or_worse() {
     for record in one_of_each().iter().filter(|record| record.author().is_some()) {
-        // Not the kind: any bytes are an immutable value, which lies under another key.
+        // Not the kind: any bytes are an immutable value, which has another key.
         for place in (0..record.as_bytes().len()).filter(|place| *place != 1) {
             let mut bytes = record.as_bytes().to_vec();
             bytes[place] ^= 1;
@@ -316,7 +316,7 @@ fn the_table_of_verdicts() {
     assert!(Verdict::Unchanged.is_acknowledgement() && !stale(2).is_acknowledgement());
 }
 
-/// Records of one slot that differ in everything that precedence may look at; layouts only, since it asks for no more.
+/// Records of one slot that differ in everything that precedence compares. They are not signed, as it does not verify them.
 fn raws() -> impl Strategy<Value = RawRecord> {
     let fields = (
         0..3u64,

@@ -8,7 +8,7 @@ use kad_store::{Limits, Put, Scan, Store};
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const KEY: Key = Key::from_limbs([7, 7, 7, 7]);
 
-/// What the nth provider says of the key.
+/// The announcement of the nth provider.
 fn announcement(n: u64) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("flood", &parameters), &parameters);
@@ -62,7 +62,7 @@ fn a_flood_from_a_few_sites_pushes_no_provider_of_fifty_others_out() {
     let honest = from_sites(honest, 1, 50);
     let flood = from_sites(flood, 1000, 5);
     let mut all = [honest.clone(), flood].concat();
-    // By the digest, which looks like chance. The orders, and the numbers of sites, are tried out in
+    // By the digest, which is pseudorandom. The orders, and the numbers of sites, are tried out in
     // `store/providers.rs`.
     all.sort_by_cached_key(|(record, _)| record.digest());
     let left = filled(&all);

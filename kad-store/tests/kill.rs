@@ -1,4 +1,4 @@
-//! `kill -9` at any moment: what was acknowledged is there, and nothing is there by half.
+//! `kill -9` at any moment: acknowledged batches survive, and no batch is partial.
 //!
 //! The test starts itself as a child that writes, flushes and reports, kills it after a number of reports that differs
 //! from round to round, and looks at what it left. The child is never waited for at a certain place, so the kill meets
@@ -45,7 +45,7 @@ fn batch_of(value: &[u8]) -> u64 {
     u64::from_be_bytes(value[value.len() - 16..value.len() - 8].try_into().unwrap())
 }
 
-/// Batches that are whole in the store; panics if one is there by half.
+/// Batches that are whole in the store; panics if one is partial.
 fn whole_batches(store: &Store) -> Vec<u64> {
     let (reader, mut scan) = (store.reader(), Scan::all(100));
     let mut found: BTreeMap<u64, u64> = BTreeMap::new();
@@ -61,7 +61,7 @@ fn whole_batches(store: &Store) -> Vec<u64> {
     }
     assert!(
         found.values().all(|&records| records == BATCH),
-        "a batch is there by half: {found:?}"
+        "a batch is partial: {found:?}"
     );
     assert_eq!(
         store.usage().records,
@@ -116,7 +116,7 @@ fn what_was_acknowledged_survives_kill_nine() {
         }
         child.kill().unwrap();
         child.wait().unwrap();
-        // What it said before it died counts as well.
+        // What it reported before it was killed counts as well.
         lines
             .map_while(Result::ok)
             .filter(|line| line.ends_with(|c: char| c.is_ascii_digit()))

@@ -15,7 +15,7 @@ use proptest::sample::Index;
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 /// Keys of the providers are at one end of the key space and the node is at the other, so others go first.
 const AROUND: NodeId = NodeId::from_limbs([u64::MAX, 0, 0, 0]);
-/// `None` for a node that gives up nothing, which the tests of a full store begin with.
+/// `None` for a node that evicts nothing, which the tests of a full store begin with.
 const fn limits(around: Option<NodeId>) -> Limits {
     Limits {
         max_records: 12,
@@ -192,7 +192,7 @@ impl Model {
         verdict
     }
 
-    /// Takes away what has to go for the newcomer, from a map that it is in already.
+    /// Evicts records for a new one, from a map that already contains it.
     fn make_room(&self, after: &mut Held, slot: Slot, is_new: bool) -> bool {
         let limits = &self.limits;
         let new = after[&slot].clone();

@@ -1,4 +1,4 @@
-//! Pages of providers, as a store answers them: round from any point on, and a fair sample of all.
+//! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
     (found.into_iter().map(id).collect(), next)
 }
 
-/// Numbers that look like chance.
+/// Pseudorandom numbers.
 fn dice() -> impl FnMut() -> u64 {
     let mut state = 1u64;
     move || {
@@ -157,7 +157,7 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
         .map(|record| record.slot.provider)
         .collect();
     ids.sort_unstable();
-    // All have ended.
+    // All have expired.
     let end = NOW + rules().max_lifetime;
     assert_eq!(page_of(&store.reader(), None, end), (vec![], Some(ids[63])));
     assert_eq!(

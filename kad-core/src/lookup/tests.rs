@@ -167,7 +167,7 @@ fn among_the_nearest_the_fastest_are_asked_first() {
         contact,
     });
     let mut lookup = Lookup::new(LOCAL, TARGET, LookupConfig::new(5, 3, 1), seeds);
-    // Of the five nearest; 6 to 8 are faster still, and none of their business yet.
+    // Of the five nearest; 6 to 8 are faster still, but not among the nearest.
     assert_eq!(asked(&mut lookup), [5, 4, 3]);
 }
 
@@ -239,7 +239,7 @@ fn disjoint_paths_share_no_node() {
     let mut lookup = lookup(4, 2, nodes(10..12));
     let mut all = asked(&mut lookup);
     assert_eq!(all, [10, 11]);
-    // Both tell of the same nodes: each of those is asked once, on the path that heard of it first.
+    // Both return the same nodes: each of those is asked once, on the path that found it first.
     answer(&mut lookup, 10, 1..5);
     answer(&mut lookup, 11, 1..9);
     loop {
@@ -296,7 +296,7 @@ fn walk_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> V
 
 #[test]
 fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
-    // Liars all, but one that only the third of the further paths asks.
+    // All are malicious, except one that only the third of the further paths asks.
     let honest = |id: u64| id == 1005 || id < 100;
     let mut captured = doubting(1);
     walk_among_liars(&mut captured, honest);
@@ -458,7 +458,7 @@ impl World {
     /// Runs the lookup to its end, answering in any order. The bound on requests depends only on the shortlist.
     fn walk(&self) -> Result<Vec<NodeId>, TestCaseError> {
         let mut config = LookupConfig::new(self.k, 3, self.paths);
-        // In most worlds the end is in doubt, in some far too thin.
+        // In most networks the result is implausible, in some far too sparse.
         config.max_paths = MAX_PATHS;
         config.result_radius = Distance::from_limbs([u64::from(self.rolls[0]) << 47, 0, 0, 0]);
         config.plausible_radius = config.result_radius;

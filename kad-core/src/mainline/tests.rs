@@ -1,4 +1,4 @@
-//! The client in a simulated DHT whose nodes answer from the whole truth, or lie.
+//! The client in a simulated DHT whose nodes know all other nodes, or lie.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;

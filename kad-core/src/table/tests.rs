@@ -290,7 +290,7 @@ fn a_stale_replacement_must_answer_before_it_is_promoted() {
     for waiting in 3..6 {
         let _ = table.answered(at(waiting), &far(waiting), None);
     }
-    // Of those that wait the freshest was heard of at 5.
+    // The freshest replacement was seen at 5.
     let promoted = None;
     assert_eq!(table.remove(at(6), far(0).id), RemoveResult::Removed { promoted });
     assert_eq!(ids(&table), [1, 2]);

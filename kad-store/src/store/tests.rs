@@ -111,7 +111,7 @@ fn a_stored_record_does_not_keep_its_received_frame_in_memory() {
     let stored = store.reader().get(&record.slot()).unwrap().unwrap();
     drop(record);
     assert_eq!(stored.raw.as_bytes()[..], frame[..103]);
-    assert!(frame.is_unique(), "nobody else holds on to the frame");
+    assert!(frame.is_unique(), "the store has no reference to the frame");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_read_between_two_commits_is_repeated_and_not_taken_for_damage() {
         };
         Record::mutable(&Keypair::from_secret(&[1; 32]), &version, &rules, NOW).unwrap()
     };
-    // Commits that come between the look at an entry and that at the body.
+    // Commits that come between reading an entry and reading its body.
     let commits: Arc<Mutex<VecDeque<Vec<Change>>>> = Arc::default();
     let waiting = commits.clone();
     let before = move |backend: &MemoryBackend, call: Call<'_>| match call {

@@ -1,4 +1,4 @@
-//! What goes when a store or a key is full.
+//! Which records are evicted when a store or a key is full.
 
 use kad_core::{Kind, Source, Verdict};
 

@@ -1,4 +1,4 @@
-//! A full store: it says so, keeps what it has, and lets in what does not make it fuller.
+//! A full store: it refuses new records, keeps those it has, and accepts those that do not make it larger.
 
 use kad_core::Verdict;
 
@@ -127,7 +127,7 @@ pub(super) fn providers(samples: &Samples, open: Open<'_>) {
         max_providers_per_key: 3,
         ..unlimited()
     }));
-    // The places are shared among senders and by distance; of one sender, from near to far, the first come stay.
+    // A key is shared among senders and by distance; the nearest providers of one sender come first here, and stay.
     let provided = |number, issued| samples.provider(number, key(5), issued, Some(b"here"));
     let mut numbers = [1, 2, 3, 4, 5];
     numbers.sort_by_key(|&number| provided(number, 0).slot().provider.distance(key(5)));

@@ -158,7 +158,7 @@ impl Tested {
         self.0.put(put).expect("put answered an error")
     }
 
-    /// Puts a record that nothing stands against.
+    /// Puts a record that must be accepted.
     #[track_caller]
     fn keep(&mut self, record: &Record) {
         let verdict = self.put(record);

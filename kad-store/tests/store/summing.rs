@@ -1,4 +1,4 @@
-//! What a store tells of itself by part, compared with what a scan of the part gives.
+//! The fingerprints and marks of segments, compared with scans of the segments.
 
 use kad_core::{Fingerprint, Prefix};
 
@@ -63,7 +63,7 @@ pub(super) fn summaries(samples: &Samples, open: Open<'_>) {
     agree(&store);
     store.flush();
     agree(&store);
-    // Another version, a longer life, an end, and a slot that is forgotten.
+    // Another version, a longer lifetime, an expiry, and a removal.
     store.keep(&samples.provider(5, key(3), 1, None));
     store.keep(&samples.provider(6, key(3), 1, Some(b"moved")));
     let _ = store.put(&samples.immutable(&7u64.to_be_bytes(), at(200_000)));

@@ -1,4 +1,4 @@
-//! The two times of a record: when it ends, and when it is due.
+//! The two times of a record: when it expires, and when it is due.
 
 use kad_core::{Due, Duration, Prefix, StoreOp, StoreReply, Verdict};
 use kad_store::answer;
@@ -34,7 +34,7 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
         );
     }
     same(&store.usage().records, &15, "what expired is not counted");
-    // A longer life moves a record in the index; a removal takes it out.
+    // A longer lifetime moves a record in the index; a removal takes it out.
     let renewed = &records[15]; // at(1005)
     let put = samples.immutable(&15u64.to_be_bytes(), at(5000));
     same(&store.put(&put), &Verdict::Stored, "a longer life is stored");

@@ -9,7 +9,7 @@ use super::{LOCAL, Street, at};
 use crate::Key;
 use crate::table::*;
 
-/// The table as one would write it without a thought for memory: a list for each bucket.
+/// A naive table: a list for each bucket.
 #[derive(Default)]
 struct Model {
     live: BTreeMap<u32, Vec<Held>>,
@@ -100,7 +100,7 @@ impl Model {
         size - size * usize::from(config.proximity_share) / 100
     }
 
-    /// The contacts of a full bucket that may have to make room for one that is faster or comes from elsewhere.
+    /// The contacts of a full bucket that may be replaced by one that is faster or comes from elsewhere.
     fn open(&self, config: &TableConfig, index: u32) -> Vec<usize> {
         let nearer: usize = self.live.range(index + 1..).map(|(_, held)| held.len()).sum();
         if config.proximity_share == 0 || nearer < 2 * config.bucket_size.max(config.neighbourhood) {
@@ -114,7 +114,7 @@ impl Model {
         (0..bucket.len()).filter(open).collect()
     }
 
-    /// Where in its bucket a contact stands: the id is the distance here, as the local one is zero.
+    /// The region of a contact in its bucket: the id is the distance here, as the local one is zero.
     fn region(config: &TableConfig, index: u32, id: NodeId) -> u64 {
         let bits = match config.bucket_size(index) {
             0 | 1 => return 0,
@@ -145,7 +145,7 @@ impl Model {
             .max_by_key(|&place| (bucket[place].failures > 0, bucket[place].rtt, crowd(place), place))
     }
 
-    /// The slowest contact of a full bucket that may have to make room for a faster one.
+    /// The slowest contact of a full bucket that may be replaced by a faster one.
     fn slowest(&self, config: &TableConfig, index: u32, new: &Held) -> Option<usize> {
         let (rtt, bucket) = (new.rtt?, &self.live[&index]);
         let region = |held: &Held| Self::region(config, index, held.contact.id);
@@ -160,8 +160,8 @@ impl Model {
         slower.max_by_key(|&place| (bucket[place].rtt, place))
     }
 
-    /// Puts a contact into a bucket, in the place of another one if need be; `open` if that is because the place was
-    /// open to it.
+    /// Puts a contact into a bucket, replacing another one if necessary; `open` if that one is replaced for proximity
+    /// or to fill a gap.
     fn enter(&mut self, config: &TableConfig, index: u32, new: Held, out: Option<usize>, open: bool) {
         if open && self.protected(index) == 0 {
             self.live

@@ -31,7 +31,7 @@ fn spread(table: &RoutingTable<Street>, bucket: u32) -> [usize; 4] {
 fn a_contact_from_an_empty_region_replaces_one_from_a_dense_region() {
     let mut table = settled();
     assert_eq!(spread(&table, 0), [4, 0, 0, 0]);
-    // Once the places that wait are taken, a stranger of a region that is there is not worth a PING any more.
+    // Once the replacement cache is full, an unknown peer of an occupied region is not worth a PING.
     for n in 20..24 {
         assert!(waits(&table.answered(at(n), &from(0, 0, n), None)));
     }
@@ -113,7 +113,7 @@ fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
         table.answered(at(11), &from(0, 0, 11), ms(1)),
         InsertResult::Replaced { out, reason }
     );
-    // Places taken for either reason stay open; the two of the others are not.
+    // Contacts that entered for either reason can be replaced; the other two are protected.
     assert_eq!(
         table.answered(at(12), &from(2, 0, 12), None),
         apart(&from(0, 0, 11))

@@ -1,4 +1,4 @@
-//! What a full store gives up, and what it costs to find it.
+//! Which records a full store evicts, and the cost of finding them.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
@@ -102,7 +102,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let mut store = opened(limits, &base);
     assert_eq!(store.put(put(&newcomer)).unwrap(), Verdict::Stored);
     assert_eq!(store.usage().records, 110, "one large record has gone");
-    // The place that one more record takes is left by a small one as well, and the bytes by the large.
+    // Evicting a small record frees a slot, and evicting the large one the bytes.
     let limits = Limits {
         max_records: 110,
         ..limits
@@ -119,7 +119,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
 #[test]
 fn a_put_evicts_the_maximum_number_of_records_if_that_suffices() {
     let small = record(0, 8);
-    // The largest value that fits into their place.
+    // The largest value that fits into their bytes.
     let header = small.as_bytes().len() - 8;
     let most = MAX_EVICTED * small.as_bytes().len() - header;
     let held = MAX_EVICTED as u64 + 16;
