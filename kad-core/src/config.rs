@@ -83,7 +83,7 @@ pub const RENEWED_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 pub const MAX_REPUBLISHED_REGIONS: usize = 4;
 
 /// Interval at which a node removes expired records, unless it repairs more often.
-const EXPIRE: Duration = Duration::from_secs(60);
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Default for Config {
     fn default() -> Self {
@@ -131,8 +131,8 @@ impl Config {
     /// with [`write_quorum`](Self::write_quorum) exceeds k, so a read finds the newest write.
     #[must_use]
     pub fn read_quorum(&self) -> usize {
-        let least = self.k + 1 - self.write_quorum();
-        least.max(6).min(self.k)
+        let overlap = self.k + 1 - self.write_quorum();
+        overlap.max(6).min(self.k)
     }
 
     /// The time from the start to the first comparison of records. With the default, a node with 1,000 large records is
@@ -154,7 +154,7 @@ impl Config {
 
     /// The interval at which expired records are removed.
     pub(crate) fn expire(&self) -> Duration {
-        self.repair.min(EXPIRE)
+        self.repair.min(EXPIRY_INTERVAL)
     }
 
     /// The latest possible due time of a record that is stored now; see [`Due::or_from`](crate::Due::or_from).

@@ -26,7 +26,7 @@ pub struct Checked<A> {
     last: Now,
     deadline: Instant,
     asked: BTreeMap<RequestId, Contact<A>>,
-    owed: BTreeSet<ReplyId>,
+    unanswered: BTreeSet<ReplyId>,
     storing: BTreeMap<StoreId, (Instant, StoreOp)>,
     running: BTreeSet<QueryId>,
     /// The ids in the routing table, according to the events.
@@ -46,7 +46,7 @@ impl<A: Address> Checked<A> {
             last: now,
             deadline: now.monotonic,
             asked: BTreeMap::new(),
-            owed: BTreeSet::new(),
+            unanswered: BTreeSet::new(),
             storing: BTreeMap::new(),
             running: BTreeSet::new(),
             contacts: BTreeSet::new(),
@@ -177,7 +177,7 @@ impl<A: Address> Checked<A> {
         assert!(operations.contains(&stats.pending), "operations of the store");
         // An OFFER is served by a query.
         assert!(
-            self.owed.len() <= self.storing.len() + stats.queries,
+            self.unanswered.len() <= self.storing.len() + stats.queries,
             "a request was lost"
         );
         assert!(self.running.len() <= stats.queries, "a query was lost");
@@ -197,7 +197,7 @@ impl<A: Address> Checked<A> {
                 self.running.remove(query);
             }
             Input::Request { reply_to, .. } => {
-                assert!(self.owed.insert(*reply_to), "{reply_to:?} was used again");
+                assert!(self.unanswered.insert(*reply_to), "{reply_to:?} was used again");
             }
             Input::Response { id, .. } | Input::Failure { id, .. } => {
                 self.asked.remove(id);
@@ -231,7 +231,10 @@ impl<A: Address> Checked<A> {
             }
             Output::Cancel { id } => assert!(self.asked.remove(id).is_some(), "{id:?} was not in flight"),
             Output::Response { reply_to, .. } => {
-                assert!(self.owed.remove(reply_to), "{reply_to:?} was answered before");
+                assert!(
+                    self.unanswered.remove(reply_to),
+                    "{reply_to:?} was answered before"
+                );
             }
             Output::Store { id, op } => {
                 let before = self.storing.insert(*id, (self.last.monotonic, op.clone()));

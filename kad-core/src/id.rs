@@ -27,7 +27,7 @@ impl fmt::Display for ParseIdError {
 
 impl core::error::Error for ParseIdError {}
 
-macro_rules! wide {
+macro_rules! u256 {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -107,15 +107,15 @@ macro_rules! wide {
     };
 }
 
-wide! {
+u256! {
     /// The id of a node: a hash of its Ed25519 public key, so that the node can prove it and cannot choose it.
     NodeId
 }
-wide! {
+u256! {
     /// A key of the DHT, in the same space as the ids: the target of lookups.
     Key
 }
-wide! {
+u256! {
     /// The distance between two keys or ids: their XOR as a number (Kademlia paper, section 2.1).
     Distance
 }

@@ -265,7 +265,7 @@ pub struct DueRecord {
     pub own: bool,
 }
 
-macro_rules! handle {
+macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -273,19 +273,19 @@ macro_rules! handle {
     };
 }
 
-handle! {
+id_type! {
     /// A query. The core chooses the id; it is unique in one [`Kademlia`](crate::Kademlia).
     QueryId
 }
-handle! {
+id_type! {
     /// A peer's request. The driver chooses the id.
     ReplyId
 }
-handle! {
+id_type! {
     /// A request of this node. The core chooses the id.
     RequestId
 }
-handle! {
+id_type! {
     /// An operation on the store. The core chooses the id.
     StoreId
 }

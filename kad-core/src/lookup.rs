@@ -132,7 +132,7 @@ impl<A: Address> Lookup<A> {
         let capacity = config.results.saturating_mul(SHORTLIST_PER_RESULT);
         let mut lookup = Self {
             config: LookupConfig { paths, ..config },
-            shortlist: Shortlist::new(local, target, capacity.max(SHORTLIST_FLOOR)),
+            shortlist: Shortlist::new(local, target, capacity.max(MIN_SHORTLIST)),
             paths: alloc::vec![PathState::default(); paths],
             check: PathCheck::new(),
         };
@@ -283,7 +283,7 @@ impl<A: Address> Lookup<A> {
 
     /// A peer has answered with contacts nearer to the target. Unknown and repeated responses change nothing.
     pub fn on_response(&mut self, from: &Contact<A>, closer: impl Iterator<Item = Contact<A>>) {
-        let Some((path, namer_hint)) = self.settle(from.id, State::Answered) else {
+        let Some((path, namer_hint)) = self.end_request(from.id, State::Answered) else {
             return;
         };
         let namer = Namers::peer(&from.address);
@@ -304,9 +304,9 @@ impl<A: Address> Lookup<A> {
 
     /// A request has failed. If the shortlist has another address of the peer, that one is tried next.
     pub fn on_failure(&mut self, id: NodeId) {
-        if self.settle(id, State::Failed).is_some()
+        if self.end_request(id, State::Failed).is_some()
             && let Some(candidate) = self.shortlist.get_mut(id)
-            && candidate.drop_address()
+            && candidate.next_address()
         {
             candidate.state = State::New;
         }
@@ -315,7 +315,7 @@ impl<A: Address> Lookup<A> {
     /// The peer cannot be dialled yet. [`next`](Self::next) returns it again once another request of this lookup has
     /// ended, or after [`resume`](Self::resume). False if it was not about to be asked.
     pub(crate) fn defer(&mut self, id: NodeId) -> bool {
-        self.settle(id, State::Deferred).is_some()
+        self.end_request(id, State::Deferred).is_some()
     }
 
     /// Deferred peers may be asked.
@@ -335,14 +335,14 @@ impl<A: Address> Lookup<A> {
 
     /// The peer must not be dialled at the address that others returned. It is asked once further peers return it.
     pub(crate) fn discard_address(&mut self, id: NodeId) {
-        if self.settle(id, State::New).is_some() {
+        if self.end_request(id, State::New).is_some() {
             self.shortlist.remove_address(id);
         }
     }
 
     /// The peer must not be among the results, even if it answered before: it refused the record.
     pub fn exclude(&mut self, id: NodeId) {
-        self.settle(id, State::Failed);
+        self.end_request(id, State::Failed);
         if let Some(candidate) = self.shortlist.get_mut(id) {
             candidate.state = State::Failed;
         }
@@ -388,7 +388,7 @@ impl<A: Address> Lookup<A> {
 
     /// The lookup continues as if the peer were dead. A response still counts.
     pub fn on_overdue(&mut self, id: NodeId) {
-        self.settle(id, State::Abandoned);
+        self.end_request(id, State::Abandoned);
     }
 
     /// The nearest peers that have answered, nearest first, at most [`LookupConfig::results`].
@@ -453,7 +453,7 @@ impl<A: Address> Lookup<A> {
     }
 
     /// Ends a request in flight, and returns the path and the hint of its peer; `None` if there was none.
-    fn settle(&mut self, id: NodeId, state: State) -> Option<(u8, Hint)> {
+    fn end_request(&mut self, id: NodeId, state: State) -> Option<(u8, Hint)> {
         let candidate = self.shortlist.get_mut(id)?;
         let path = &mut self.paths[usize::from(candidate.path)];
         match candidate.state {
@@ -489,7 +489,7 @@ pub const MAX_PATHS: usize = 8;
 const SHORTLIST_PER_RESULT: usize = 10;
 
 /// The minimum capacity of the shortlist, so that with a small k all seeds of a bootstrap fit, most of them dead.
-const SHORTLIST_FLOOR: usize = crate::MAX_SEEDS;
+const MIN_SHORTLIST: usize = crate::MAX_SEEDS;
 
 #[cfg(test)]
 mod tests;

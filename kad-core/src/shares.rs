@@ -58,7 +58,7 @@ impl Shares {
     /// [`Source::UNKNOWN`] displaces others only up to the share of one sender. Otherwise records that a hostile
     /// neighbour offers for repair would halve the share of every group.
     #[must_use]
-    pub fn gives_way_to(&self, newcomer: Source) -> Option<(Source, bool)> {
+    pub fn victim_for(&self, newcomer: Source) -> Option<(Source, bool)> {
         let largest = self.largest()?;
         let amount = |source: Source| self.amounts.get(&source.to_u64());
         if newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
@@ -87,18 +87,18 @@ impl Shares {
 
     fn change(&mut self, source: Source, change: impl Fn(u64) -> u64) {
         self.total = change(self.total);
-        let mut around = ROOT;
+        let mut parent = ROOT;
         for group in source.groups() {
             let before = self.amounts.remove(&group).unwrap_or_default();
             let after = change(before);
-            self.ranking.remove(&(around, before, group));
+            self.ranking.remove(&(parent, before, group));
             if after > 0 {
                 self.amounts.insert(group, after);
                 if !source.is_unknown() {
-                    self.ranking.insert((around, after, group));
+                    self.ranking.insert((parent, after, group));
                 }
             }
-            around = group;
+            parent = group;
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(15), ..ProptestConfig::default() })]
 
         #[test]
-        fn the_largest_group_gives_way_as_counting_prefixes_says(all in prop::collection::vec(ip(), 1..60), gone in 0..60usize) {
+        fn the_largest_group_by_prefix_is_evicted_first(all in prop::collection::vec(ip(), 1..60), gone in 0..60usize) {
             let gone = gone.min(all.len() - 1);
             let mut shares = Shares::default();
             all.iter().for_each(|ip| shares.add(Source::of_host(*ip), 3));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_sender_gives_way_once_it_is_more_than_half() {
+    fn the_share_without_a_sender_is_evicted_once_it_is_more_than_half() {
         let mut shares = Shares::default();
         shares.add(Source::UNKNOWN, 10);
         assert_eq!(shares.largest(), Some(Source::UNKNOWN));

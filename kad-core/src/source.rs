@@ -5,7 +5,7 @@ use core::net::IpAddr;
 use crate::{Address, AddressGroups, Contact, NodeId};
 
 /// Marks a sender without wider groups: that of a node id or of a private address.
-const ALONE: u64 = 1 << 63;
+const UNGROUPED: u64 = 1 << 63;
 
 /// The sender of a record, as a number that all nodes of one address group share. A store limits the share of each.
 /// Two senders may have the same number by chance.
@@ -42,15 +42,15 @@ impl Source {
     #[must_use]
     pub const fn of_id(peer: NodeId) -> Self {
         let [a, b, c, d] = peer.to_key().to_limbs();
-        Self(ALONE | (a ^ b ^ c ^ d))
+        Self(UNGROUPED | (a ^ b ^ c ^ d))
     }
 
     /// A host as a sender: its IPv4 address or its IPv6 /64.
     #[must_use]
     pub fn of_host(ip: IpAddr) -> Self {
         let local = || match ip.to_canonical() {
-            IpAddr::V4(ip) => ALONE | u64::from(ip.to_bits()),
-            IpAddr::V6(ip) => ALONE | (ip.to_bits() >> 64) as u64,
+            IpAddr::V4(ip) => UNGROUPED | u64::from(ip.to_bits()),
+            IpAddr::V6(ip) => UNGROUPED | (ip.to_bits() >> 64) as u64,
         };
         Self(AddressGroups::of_ip(ip).map_or_else(local, |groups| groups.host))
     }

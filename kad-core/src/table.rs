@@ -23,7 +23,7 @@ use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
 pub use self::config::{DEFAULT_FULL_CONTACTS, GroupLimits, MAX_FULL_CONTACTS, TableConfig};
 pub use self::entry::Entry;
-use self::entry::{MOST_FAILURES, TableEntry};
+use self::entry::{FAILURES_MASK, TableEntry};
 use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, NodeId};
 
 /// The contacts of a node.
@@ -34,7 +34,7 @@ pub struct RoutingTable<A> {
     /// The contacts.
     live: Buckets<TableEntry<A>>,
     /// The replacement caches: contacts that answered when their bucket was full, least recently seen first.
-    waiting: Buckets<TableEntry<A>>,
+    replacements: Buckets<TableEntry<A>>,
 }
 
 /// The effect of a response on the table.
@@ -107,7 +107,7 @@ impl<A: Address> RoutingTable<A> {
             local,
             config,
             live: Buckets::new(),
-            waiting: Buckets::new(),
+            replacements: Buckets::new(),
         }
     }
 
@@ -133,7 +133,7 @@ impl<A: Address> RoutingTable<A> {
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<Entry<'_, A>> {
         let mut bucket = self.live.bucket(self.index(id)?).iter();
-        bucket.find(|known| known.contact.id == id).map(TableEntry::entry)
+        bucket.find(|entry| entry.contact.id == id).map(TableEntry::entry)
     }
 
     /// All contacts, from the far half of the space to the near ones.
@@ -173,16 +173,16 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(contact.id) else {
             return false;
         };
-        if let Some(known) = self.get(contact.id) {
-            return known.contact.address != contact.address && self.refusal(index, contact).is_none();
+        if let Some(entry) = self.get(contact.id) {
+            return entry.contact.address != contact.address && self.reject_reason(index, contact).is_none();
         }
-        let waiting = self.waiting.bucket(index);
+        let cache = self.replacements.bucket(index);
         let fits = self.has_room(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
-            || (waiting.len() < self.config.replacements
-                && !waiting.iter().any(|w| w.contact.id == contact.id));
-        fits && self.refusal(index, contact).is_none()
+            || (cache.len() < self.config.replacements
+                && !cache.iter().any(|entry| entry.contact.id == contact.id));
+        fits && self.reject_reason(index, contact).is_none()
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
@@ -192,12 +192,12 @@ impl<A: Address> RoutingTable<A> {
             return InsertResult::Refused(RejectReason::Own);
         };
         let bucket = self.live.bucket(index);
-        let position = bucket.iter().position(|known| known.contact.id == contact.id);
+        let position = bucket.iter().position(|entry| entry.contact.id == contact.id);
         // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
-            && let Some(refusal) = self.refusal(index, contact)
+            && let Some(reject_reason) = self.reject_reason(index, contact)
         {
-            return InsertResult::Refused(refusal);
+            return InsertResult::Refused(reject_reason);
         }
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
@@ -205,31 +205,34 @@ impl<A: Address> RoutingTable<A> {
             bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
-        let known = match self.waiting.take_where(index, |w| w.contact.id == contact.id) {
-            Some(mut known) => {
-                known.answered(now, contact, rtt);
-                known
+        let entry = match self
+            .replacements
+            .take_where(index, |entry| entry.contact.id == contact.id)
+        {
+            Some(mut entry) => {
+                entry.answered(now, contact, rtt);
+                entry
             }
             None => TableEntry::new(now, contact, rtt),
         };
         if self.has_room(index) {
-            return self.push(index, known);
+            return self.push(index, entry);
         }
         if self.is_neighbour(index, contact.id) {
-            if let Some(place) = self.replaced_by_neighbour(index, contact.id) {
-                return self.displace(index, place, known, ReplaceReason::Closer);
+            if let Some(position) = self.replaced_by_neighbour(index, contact.id) {
+                return self.replace(index, position, entry, ReplaceReason::Closer);
             }
             if !self.live.is_full() {
-                return self.push(index, known);
+                return self.push(index, entry);
             }
         }
-        if let Some(place) = self.replaced_by_gap_filler(index, contact.id) {
-            return self.displace(index, place, known, ReplaceReason::FillsGap);
+        if let Some(position) = self.replaced_by_gap_filler(index, contact.id) {
+            return self.replace(index, position, entry, ReplaceReason::FillsGap);
         }
-        if let Some(place) = self.replaced_by_faster(index, &known) {
-            return self.displace(index, place, known, ReplaceReason::Faster);
+        if let Some(position) = self.replaced_by_faster(index, &entry) {
+            return self.replace(index, position, entry, ReplaceReason::Faster);
         }
-        self.wait(index, known);
+        self.add_replacement(index, entry);
         let oldest = self.live.bucket(index).first();
         let probe = oldest
             .filter(|oldest| oldest.last_seen < now)
@@ -245,14 +248,14 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.waiting
-            .take_where(index, |waiting| waiting.contact == *contact);
+        self.replacements
+            .take_where(index, |entry| entry.contact == *contact);
         let mut bucket = self.live.bucket_mut(index).iter_mut();
-        let Some(known) = bucket.find(|known| known.contact == *contact) else {
+        let Some(entry) = bucket.find(|entry| entry.contact == *contact) else {
             return RemoveResult::Unknown;
         };
-        known.fail();
-        match known.failures() >= self.config.failures.min(MOST_FAILURES) {
+        entry.fail();
+        match entry.failures() >= self.config.failures.min(FAILURES_MASK) {
             true => self.remove(fresh, id),
             false => RemoveResult::Kept,
         }
@@ -265,19 +268,22 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.waiting.take_where(index, |waiting| waiting.contact.id == id);
-        let left = self.live.take_where(index, |known| known.contact.id == id);
+        self.replacements
+            .take_where(index, |entry| entry.contact.id == id);
+        let left = self.live.take_where(index, |entry| entry.contact.id == id);
         if left.is_none() {
             return RemoveResult::Unknown;
         }
         let best = self.best_replacement(index, fresh).map(|best| best.contact.id);
-        let Some(mut known) = best.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id))
-        else {
+        let Some(mut entry) = best.and_then(|id| {
+            self.replacements
+                .take_where(index, |entry| entry.contact.id == id)
+        }) else {
             return RemoveResult::Removed { promoted: None };
         };
-        let promoted = Some(known.contact.clone());
-        known.set_protected(self.protects_newcomers(index));
-        self.live.insert_by_key(index, known, |known| known.last_seen);
+        let promoted = Some(entry.contact.clone());
+        entry.set_protected(self.protects_newcomers(index));
+        self.live.insert_by_key(index, entry, |entry| entry.last_seen);
         RemoveResult::Removed { promoted }
     }
 
@@ -290,32 +296,32 @@ impl<A: Address> RoutingTable<A> {
     /// The best replacement for a bucket, among those that have answered at `fresh` or later and may still enter: the
     /// limits of their address groups may be reached by now.
     fn best_replacement(&self, index: u32, fresh: Instant) -> Option<&TableEntry<A>> {
-        let waiting = self.waiting.bucket(index);
-        let replacements = || {
-            let may_enter = |waiting: &&TableEntry<A>| {
-                waiting.last_seen >= fresh && self.refusal(index, &waiting.contact).is_none()
+        let cache = self.replacements.bucket(index);
+        let eligible = || {
+            let may_enter = |entry: &&TableEntry<A>| {
+                entry.last_seen >= fresh && self.reject_reason(index, &entry.contact).is_none()
             };
-            waiting.iter().filter(may_enter)
+            cache.iter().filter(may_enter)
         };
-        let nearest = replacements().min_by_key(|waiting| self.distance(waiting.contact.id));
+        let nearest = eligible().min_by_key(|entry| self.distance(entry.contact.id));
         nearest
-            .filter(|waiting| self.is_neighbour(index, waiting.contact.id))
-            .or_else(|| replacements().next_back().filter(|_| self.has_room(index)))
+            .filter(|entry| self.is_neighbour(index, entry.contact.id))
+            .or_else(|| eligible().next_back().filter(|_| self.has_room(index)))
     }
 
     /// Adds a contact that has just answered.
-    fn push(&mut self, index: u32, mut known: TableEntry<A>) -> InsertResult<A> {
-        known.set_protected(self.protects_newcomers(index));
-        self.live.push(index, known);
+    fn push(&mut self, index: u32, mut entry: TableEntry<A>) -> InsertResult<A> {
+        entry.set_protected(self.protects_newcomers(index));
+        self.live.push(index, entry);
         InsertResult::Added
     }
 
     /// Replaces a contact by another one that has just answered. The former is likely alive, so it becomes a
     /// replacement.
-    fn displace(
+    fn replace(
         &mut self,
         index: u32,
-        place: usize,
+        position: usize,
         by: TableEntry<A>,
         reason: ReplaceReason,
     ) -> InsertResult<A> {
@@ -323,36 +329,37 @@ impl<A: Address> RoutingTable<A> {
             self.begin_protection(index);
         }
         let bucket = self.live.bucket_mut(index);
-        let mut out = core::mem::replace(&mut bucket[place], by);
-        bucket[place..].rotate_left(1);
+        let mut out = core::mem::replace(&mut bucket[position], by);
+        bucket[position..].rotate_left(1);
         let last = bucket.len() - 1;
         let is_protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
         self.live.bucket_mut(index)[last].set_protected(is_protected);
         let id = out.contact.id;
         out.set_protected(false);
-        self.wait(index, out);
+        self.add_replacement(index, out);
         InsertResult::Replaced { out: id, reason }
     }
 
     /// Adds a replacement. If there are too many, the one that was idle for longest is dropped.
-    fn wait(&mut self, index: u32, known: TableEntry<A>) {
-        if self.config.replacements == 0 || self.waiting.is_full() {
+    fn add_replacement(&mut self, index: u32, entry: TableEntry<A>) {
+        if self.config.replacements == 0 || self.replacements.is_full() {
             return;
         }
-        self.waiting.insert_by_key(index, known, |known| known.last_seen);
-        if self.waiting.bucket(index).len() > self.config.replacements {
-            self.waiting.take_where(index, |_| true);
+        self.replacements
+            .insert_by_key(index, entry, |entry| entry.last_seen);
+        if self.replacements.bucket(index).len() > self.config.replacements {
+            self.replacements.take_where(index, |_| true);
         }
     }
 
-    fn refusal(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
+    fn reject_reason(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
         if self.config.puzzle_bits > 0 && contact.id.puzzle_bits() < self.config.puzzle_bits {
             return Some(RejectReason::Puzzle);
         }
         let groups = contact.address.groups()?;
         let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
-            let others = entries.iter().filter(|known| known.contact.id != contact.id);
-            let others = others.filter_map(|known| known.contact.address.groups());
+            let others = entries.iter().filter(|entry| entry.contact.id != contact.id);
+            let others = others.filter_map(|entry| entry.contact.address.groups());
             others.filter(|other| group(other) == group(&groups)).count()
         };
         let (bucket, table, limits) = (self.live.bucket(index), self.live.all(), &self.config.groups);

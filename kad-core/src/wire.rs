@@ -57,7 +57,7 @@ pub const MAX_EXTENSIONS: usize = 16;
 pub const MAX_EXTENSION_BYTES: usize = 4096;
 
 /// The capacity with which a body starts: a list of contacts fits. A record adds its own size.
-const USUAL_BYTES: usize = 2048;
+const INITIAL_CAPACITY: usize = 2048;
 
 /// The sender is in client mode: it answers no requests and must not enter routing tables.
 const FLAG_CLIENT_MODE: u8 = 1;
@@ -138,7 +138,7 @@ impl Codec {
         request: &Request,
     ) -> Result<Bytes, EncodeError> {
         let flags = u8::from(client_mode) * FLAG_CLIENT_MODE;
-        let mut body = BodyWriter::new(requests::kind(request), flags, USUAL_BYTES);
+        let mut body = BodyWriter::new(requests::kind(request), flags, INITIAL_CAPACITY);
         requests::write(&mut body, now, request)?;
         let wants_peer_record = matches!(request, Request::FindNode { peer_record, .. } if *peer_record);
         body.finish_with(wants_peer_record.then_some((EXTENSION_PEER_RECORD, &[])))
@@ -181,13 +181,13 @@ impl Codec {
         now: UnixTime,
         response: &Response<A>,
     ) -> Result<Bytes, EncodeError> {
-        let mut body = BodyWriter::new(responses::kind(response), 0, USUAL_BYTES);
+        let mut body = BodyWriter::new(responses::kind(response), 0, INITIAL_CAPACITY);
         responses::write(&mut body, now, response)?;
         let peer_record = responses::peer_record(now, response)?;
         body.finish_with(peer_record.map(|peer_record| (EXTENSION_PEER_RECORD, peer_record)))
     }
 
-    /// Decodes and verifies the response to `asked`. Records share the memory of the frame.
+    /// Decodes and verifies the response to `request`. Records share the memory of the frame.
     ///
     /// # Errors
     /// If the frame is malformed, does not answer the request, or has a record that is invalid or was not requested.
@@ -195,14 +195,14 @@ impl Codec {
         &self,
         now: UnixTime,
         frame: Bytes,
-        asked: &Request,
+        request: &Request,
     ) -> Result<Response<A>, DecodeError> {
         let (header, mut body) = body::open(&frame)?;
         let mut cx = Context::new(self, now, &frame);
-        let mut response = responses::read(&mut cx, header.kind, &mut body, asked)?;
+        let mut response = responses::read(&mut cx, header.kind, &mut body, request)?;
         let extension = body.finish_with(Some(EXTENSION_PEER_RECORD))?;
         if let (Response::Nodes { peer_record, .. }, Some(bytes)) = (&mut response, extension) {
-            *peer_record = responses::read_peer_record(&cx, bytes, asked)?;
+            *peer_record = responses::read_peer_record(&cx, bytes, request)?;
         }
         Ok(response)
     }

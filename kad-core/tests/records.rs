@@ -86,14 +86,14 @@ fn received(record: &Record, rules: &Rules, now: UnixTime) -> Result<Record, Rec
 }
 
 #[test]
-fn what_was_made_comes_back_as_it_was() {
+fn a_new_record_verifies_and_keeps_its_fields() {
     for record in one_of_each() {
         assert_eq!(received(&record, &rules(), NOW), Ok(record.clone()), "{record:?}");
     }
 }
 
 #[test]
-fn the_same_bytes_as_another_content_lie_elsewhere() {
+fn the_same_bytes_as_another_content_have_another_key() {
     let [all, index, half, quarter, ..] = one_of_each();
     let keys = BTreeSet::from([&all, &index, &half, &quarter].map(Record::key));
     assert_eq!(keys.len(), 4);
@@ -145,7 +145,7 @@ fn a_changed_byte_is_a_bad_signature_or_worse() {
 }
 
 #[test]
-fn a_record_ends_with_its_last_second() {
+fn a_record_expires_with_its_last_second() {
     for record in one_of_each() {
         let last = record.expiry() - Duration::from_secs(1);
         assert!(received(&record, &rules(), last).is_ok());
@@ -178,7 +178,7 @@ fn nothing_lives_longer_than_the_network_allows() {
 }
 
 #[test]
-fn nothing_ends_before_it_was_issued() {
+fn no_record_expires_before_it_was_issued() {
     let mut backwards = version(1, Some(b"v"));
     backwards.issued = NOW + Duration::from_secs(300);
     backwards.expiry = NOW + Duration::from_secs(200);
@@ -234,7 +234,7 @@ fn what_is_too_large_is_refused() {
 }
 
 #[test]
-fn what_has_no_layout_that_we_know_is_refused_by_name() {
+fn an_unknown_layout_is_refused_with_its_reason() {
     let parse = |bytes: &[u8]| RawRecord::parse(Bytes::copy_from_slice(bytes), NOW + DAY);
     assert_eq!(parse(&[]), Err(RecordError::Malformed));
     assert_eq!(parse(&[1]), Err(RecordError::Malformed));
@@ -272,7 +272,7 @@ fn every_error_says_what_it_is() {
 }
 
 #[test]
-fn a_renewed_record_differs_in_its_life_only() {
+fn a_renewed_record_differs_in_its_expiry_only() {
     let record = immutable(b"value");
     let renewed = record.renewed(NOW + WEEK);
     assert_eq!(

@@ -245,7 +245,7 @@ impl Verifier<'_> {
             Ok(record) if record.slot() == slot => return Some(record),
             Ok(_) => (self.damaged)(&slot, Damage::Misplaced),
             Err(RecordError::Expired) => {}
-            Err(error) => (self.damaged)(&slot, Damage::Unproven(error)),
+            Err(error) => (self.damaged)(&slot, Damage::Invalid(error)),
         }
         None
     }
@@ -317,5 +317,5 @@ pub enum Damage {
     Misplaced,
     /// It breaks the rules of the network.
     #[error("{0}")]
-    Unproven(RecordError),
+    Invalid(RecordError),
 }

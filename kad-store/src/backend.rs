@@ -37,7 +37,7 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// Apply all changes in one transaction if the database has transactions of any size. At least the changes to one
     /// record must be atomic, also if the power fails: they follow each other in `changes`, and their keys end in the
-    /// same [`SLOT`] bytes.
+    /// same [`SLOT_BYTES`] bytes.
     ///
     /// # Errors
     /// Any error if the changes were not applied, or if that is unknown, as after a lost connection. The store then
@@ -89,7 +89,7 @@ pub struct Change {
 }
 
 /// Length of the bytes that identify a record. All keys end in them.
-pub const SLOT: usize = 65;
+pub const SLOT_BYTES: usize = 65;
 
 impl<B: Backend + ?Sized> Backend for Arc<B> {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {

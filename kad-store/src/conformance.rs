@@ -19,7 +19,7 @@ use std::thread;
 
 use bytes::Bytes;
 
-use crate::backend::SLOT;
+use crate::backend::SLOT_BYTES;
 use crate::{Backend, Change, Table};
 
 /// Whether a database survives its backend.
@@ -120,8 +120,8 @@ fn remove(table: Table, key: &[u8]) -> Change {
 }
 
 /// A key with the length of those of a store, and bytes that are not valid UTF-8.
-fn key(number: u64) -> [u8; SLOT] {
-    let mut key = [0xff; SLOT];
+fn key(number: u64) -> [u8; SLOT_BYTES] {
+    let mut key = [0xff; SLOT_BYTES];
     key[..8].copy_from_slice(&number.to_be_bytes());
     key[40] = 0;
     key

@@ -84,12 +84,12 @@ impl Index {
 
     /// The fingerprint of the records of a segment.
     pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
-        let Some(node) = self.0[replicas as usize].under(prefix) else {
+        let Some(node) = self.0[replicas as usize].subtree(prefix) else {
             return Fingerprint::default();
         };
         match &node.records {
-            Records::Leaf(positions) => match within(positions, prefix) {
-                some if some.len() < positions.len() => Fingerprint::leaf(some),
+            Records::Leaf(positions) => match with_prefix(positions, prefix) {
+                matching if matching.len() < positions.len() => Fingerprint::leaf(matching),
                 _ => node.fingerprint(),
             },
             Records::Inner(_) => node.fingerprint(),
@@ -99,10 +99,10 @@ impl Index {
     /// The first 64 bits of the keys and the marks of at most `limit` records of a segment, in the order of the keys.
     pub(crate) fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
         let mut marks = Vec::new();
-        if let Some(node) = self.0[replicas as usize].under(prefix) {
+        if let Some(node) = self.0[replicas as usize].subtree(prefix) {
             node.each_leaf(&mut |positions| {
-                let some = within(positions, prefix).iter().take(limit - marks.len());
-                marks.extend(some.map(|position| (position.key(), position.mark())));
+                let matching = with_prefix(positions, prefix).iter().take(limit - marks.len());
+                marks.extend(matching.map(|position| (position.key(), position.mark())));
                 marks.len() < limit
             });
         }
@@ -144,7 +144,7 @@ impl Node {
             Records::Inner(inner) => {
                 let bit = inner.position.common_bits(position);
                 if bit < inner.bit {
-                    self.put_beside(position, bit);
+                    self.insert_sibling(position, bit);
                     true
                 } else {
                     let is_new = inner.halves[usize::from(position.bit(inner.bit))].insert(position);
@@ -160,7 +160,7 @@ impl Node {
     }
 
     /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
-    fn put_beside(&mut self, position: Position, bit: u8) {
+    fn insert_sibling(&mut self, position: Position, bit: u8) {
         let (rest, single) = (std::mem::take(self), Self::leaf(vec![position]));
         self.records = Records::Inner(Box::new(Inner {
             count: rest.len() + 1,
@@ -215,7 +215,7 @@ impl Node {
     }
 
     /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have other records too.
-    fn under(&self, prefix: Prefix) -> Option<&Self> {
+    fn subtree(&self, prefix: Prefix) -> Option<&Self> {
         let first = Position::new(prefix.bits(), 0);
         let mut node = self;
         while let Records::Inner(inner) = &node.records {
@@ -253,7 +253,7 @@ fn split(positions: &[Position]) -> Records {
 }
 
 /// The positions of a leaf that have a prefix.
-fn within(positions: &[Position], prefix: Prefix) -> &[Position] {
+fn with_prefix(positions: &[Position], prefix: Prefix) -> &[Position] {
     let last = prefix.last().to_limbs()[0];
     let from = positions.partition_point(|position| position.key() < prefix.bits());
     let to = positions.partition_point(|position| position.key() <= last);

@@ -3,14 +3,14 @@
 use bytes::{BufMut as _, Bytes};
 use kad_core::{Duration, Key, Kind, NodeId, ReplicaClass, Slot, Source, UnixTime};
 
-use crate::backend::SLOT;
+use crate::backend::SLOT_BYTES;
 use crate::{Entry, StoreError};
 
 /// time:8 slot:65
-pub(crate) const TIMED: usize = 8 + SLOT;
+pub(crate) const TIMED_KEY_BYTES: usize = 8 + SLOT_BYTES;
 
 /// expiry:8 due:8 flags:1 lifetime:4 length:4 mark:16 source:8
-const ENTRY: usize = 49;
+const ENTRY_BYTES: usize = 49;
 
 /// The flag of an own record.
 const OWN: u8 = 1;
@@ -22,8 +22,8 @@ const IS_TOMBSTONE: u8 = 2;
 const REPLICAS_SHIFT: u8 = 2;
 
 /// key:32 kind:1 provider:32
-pub(crate) fn slot_to_bytes(slot: &Slot) -> [u8; SLOT] {
-    let mut bytes = [0; SLOT];
+pub(crate) fn slot_to_bytes(slot: &Slot) -> [u8; SLOT_BYTES] {
+    let mut bytes = [0; SLOT_BYTES];
     bytes[..32].copy_from_slice(&slot.key.to_bytes());
     bytes[32] = slot.kind as u8;
     bytes[33..].copy_from_slice(&slot.provider.to_bytes());
@@ -40,8 +40,8 @@ pub(crate) fn slot_from_bytes(mut bytes: &[u8]) -> Result<Slot, StoreError> {
     Ok(Slot { key, kind, provider })
 }
 
-pub(crate) fn timed_to_bytes(time: UnixTime, slot: &[u8; SLOT]) -> [u8; TIMED] {
-    let mut bytes = [0; TIMED];
+pub(crate) fn timed_to_bytes(time: UnixTime, slot: &[u8; SLOT_BYTES]) -> [u8; TIMED_KEY_BYTES] {
+    let mut bytes = [0; TIMED_KEY_BYTES];
     bytes[..8].copy_from_slice(&time.as_secs().to_be_bytes());
     bytes[8..].copy_from_slice(slot);
     bytes
@@ -55,7 +55,7 @@ pub(crate) fn timed_from_bytes(mut bytes: &[u8]) -> Result<(UnixTime, Slot), Sto
 impl Entry {
     pub(crate) fn to_bytes(self) -> Bytes {
         let flags = (u8::from(self.own.is_some()) * OWN) | (u8::from(self.is_tombstone) * IS_TOMBSTONE);
-        let mut bytes = Vec::with_capacity(ENTRY);
+        let mut bytes = Vec::with_capacity(ENTRY_BYTES);
         bytes.put_u64(self.expiry.as_secs());
         bytes.put_u64(self.due.as_secs());
         bytes.put_u8(flags | (self.replicas as u8) << REPLICAS_SHIFT);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn an_unknown_kind_or_a_missing_byte_is_damage_and_no_panic() {
-        let mut bytes = [0; SLOT];
+        let mut bytes = [0; SLOT_BYTES];
         assert!(matches!(
             slot_from_bytes(&bytes[1..]),
             Err(StoreError::Corrupt { .. })

@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
 
-use crate::layout::TIMED;
+use crate::layout::TIMED_KEY_BYTES;
 use crate::{Backend, Change, Pair, StoreError, Table};
 
 /// A database in memory. Keep it in an [`Arc`](std::sync::Arc) to open a store on it again.
@@ -18,14 +18,14 @@ pub struct MemoryBackend(RwLock<[BTreeMap<Key, Bytes>; Table::ALL.len()]>);
 /// A key that is stored inline in the nodes of the tree, so that a comparison follows no pointer. Its bytes are padded
 /// with zeros and followed by their number, so keys sort like the original bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Key([u8; TIMED], u8);
+struct Key([u8; TIMED_KEY_BYTES], u8);
 
 impl Key {
-    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED`] bytes.
+    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED_KEY_BYTES`] bytes.
     fn new(key: &[u8]) -> Self {
-        let (mut bytes, length) = ([0; TIMED], key.len().min(TIMED));
+        let (mut bytes, length) = ([0; TIMED_KEY_BYTES], key.len().min(TIMED_KEY_BYTES));
         bytes[..length].copy_from_slice(&key[..length]);
-        Self(bytes, key.len().min(TIMED + 1) as u8)
+        Self(bytes, key.len().min(TIMED_KEY_BYTES + 1) as u8)
     }
 
     fn to_bytes(self) -> Bytes {
@@ -53,7 +53,7 @@ impl Backend for MemoryBackend {
     fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
         let mut tables = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for Change { table, key, value } in changes {
-            assert!(key.len() <= TIMED, "no key of a store is longer");
+            assert!(key.len() <= TIMED_KEY_BYTES, "no key of a store is longer");
             let table = &mut tables[*table as usize];
             match value {
                 Some(value) => table.insert(Key::new(key), value.clone()),

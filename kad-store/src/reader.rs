@@ -40,8 +40,9 @@ impl Reader {
         let damaged = || StoreError::Corrupt {
             what: format!("the record under the key {key} differs from what was written"),
         };
-        let held = tables.held(slot)?;
-        held.map(|held| held.into_stored(*slot).ok_or_else(damaged))
+        let content = tables.content_of(slot)?;
+        content
+            .map(|content| content.into_stored(*slot).ok_or_else(damaged))
             .transpose()
     }
 
@@ -72,8 +73,8 @@ impl Reader {
             next,
             ..Page::default()
         };
-        for ((slot, _), held) in entries.iter().zip(tables.bodies(&entries)?) {
-            match held.map(|held| held.into_stored(*slot)) {
+        for ((slot, _), content) in entries.iter().zip(tables.bodies(&entries)?) {
+            match content.map(|content| content.into_stored(*slot)) {
                 Some(Some(record)) => page.records.push(record),
                 Some(None) => page.damaged.push(*slot),
                 None => {}
@@ -91,23 +92,23 @@ impl Reader {
         if scan.start().is_none() {
             return Ok(Default::default());
         }
-        let most = scan.most();
-        let all = tables.entries_in(scan, most + 1);
+        let page_size = scan.page_size();
+        let all = tables.entries_in(scan, page_size + 1);
         let is_wanted = |entry: &Entry| entry.own.is_some() || !scan.own;
         let Some(until) = scan.due_by else {
             let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
-            let mut entries: Vec<_> = wanted.take(most + 1).collect::<Result<_, _>>()?;
-            let next = (entries.len() > most).then(|| entries[most - 1].0);
-            entries.truncate(most);
+            let mut entries: Vec<_> = wanted.take(page_size + 1).collect::<Result<_, _>>()?;
+            let next = (entries.len() > page_size).then(|| entries[page_size - 1].0);
+            entries.truncate(page_size);
             return Ok((entries, next));
         };
-        let due = |first, last| tables.by_time(Table::ByDue, first, last, most + 1);
+        let due = |first, last| tables.by_time(Table::ByDue, first, last, page_size + 1);
         let ahead = scan.or_from.map(|from| due(from, UnixTime::from_secs(u64::MAX)));
         let by_due = due(UnixTime::default(), until).chain(ahead.into_iter().flatten());
         let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
         let mut slots = scan.choose(by_slot, by_due.map(|due| due.map(|(_, slot)| slot)))?;
-        let next = (slots.len() > most).then(|| slots[most - 1]);
-        slots.truncate(most);
+        let next = (slots.len() > page_size).then(|| slots[page_size - 1]);
+        slots.truncate(page_size);
         let entries = slots.iter().zip(tables.entries(&slots)?);
         let entries = entries.filter_map(|(slot, entry)| Some((*slot, entry.filter(is_wanted)?)));
         Ok((entries.collect(), next))

@@ -29,7 +29,7 @@ use crate::{Backend, Change, Pair, StoreError, Table};
 /// The version of the file format. Files of other versions are not opened.
 pub const FORMAT: u64 = 6;
 
-const ABOUT: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
+const METADATA: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
@@ -92,19 +92,19 @@ impl RedbBackend {
         };
         // Opening a database for writing changes it, so check the format first. This fails for a database that was not
         // closed, which is repaired below even if another program made it.
-        guarded(|| match builder().open_read_only(&path) {
+        catch_panic(|| match builder().open_read_only(&path) {
             Ok(database) => check_format(&database, &path),
             Err(_) => Ok(()),
         })?;
-        Self::on(Box::new(move || {
-            let database = builder().open(&path).map_err(|error| cannot_open(&path, error))?;
+        Self::with_opener(Box::new(move || {
+            let database = builder().open(&path).map_err(|error| open_error(&path, error))?;
             check_format(&database, &path)?;
             Ok(database)
         }))
     }
 
-    fn on(open: Open) -> Result<Self, StoreError> {
-        let (database, committed) = guarded(|| {
+    fn with_opener(open: Open) -> Result<Self, StoreError> {
+        let (database, committed) = catch_panic(|| {
             let database = open()?;
             let committed = tables_of(&database)?;
             Ok((database, committed))
@@ -124,8 +124,8 @@ impl RedbBackend {
         if self.has_failed.load(Ordering::Relaxed) {
             // Close it first, as it is locked while it is open.
             (*committed, *database) = (None, None);
-            let opened = guarded(|| (self.open)())?;
-            *committed = Some(guarded(|| tables_of(&opened))?);
+            let opened = catch_panic(|| (self.open)())?;
+            *committed = Some(catch_panic(|| tables_of(&opened))?);
             *database = Some(opened);
             self.has_failed.store(false, Ordering::Relaxed);
         }
@@ -137,7 +137,7 @@ impl RedbBackend {
         if self.has_failed.load(Ordering::Relaxed) {
             self.reopen()?;
         }
-        let done = guarded(work);
+        let done = catch_panic(work);
         if let Err(StoreError::Io(_)) = &done {
             self.has_failed.store(true, Ordering::Relaxed);
         }
@@ -169,7 +169,7 @@ impl Backend for RedbBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         self.read(table, |table| {
             let values = keys.iter().map(|key| {
-                let value = table.get(key).map_err(fault)?;
+                let value = table.get(key).map_err(store_error)?;
                 Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
             });
             values.collect()
@@ -178,9 +178,9 @@ impl Backend for RedbBackend {
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         self.read(table, |table| {
-            let pairs = table.range::<&[u8]>(range.clone()).map_err(fault)?;
+            let pairs = table.range::<&[u8]>(range.clone()).map_err(store_error)?;
             let pairs = pairs.take(limit).map(|pair| {
-                let (key, value) = pair.map_err(fault)?;
+                let (key, value) = pair.map_err(store_error)?;
                 let [key, value] = [key.value(), value.value()].map(Bytes::copy_from_slice);
                 Ok((key, value))
             });
@@ -194,16 +194,16 @@ impl Backend for RedbBackend {
             let database = database.as_ref().ok_or(StoreError::Closed)?;
             let transaction = begin(database)?;
             for table in Table::ALL {
-                let mut rows = transaction.open_table(definition(table)).map_err(fault)?;
+                let mut rows = transaction.open_table(definition(table)).map_err(store_error)?;
                 for change in changes.iter().filter(|change| change.table == table) {
                     let key = &change.key[..];
                     match &change.value {
-                        Some(value) => rows.insert(key, &value[..]).map_err(fault)?,
-                        None => rows.remove(key).map_err(fault)?,
+                        Some(value) => rows.insert(key, &value[..]).map_err(store_error)?,
+                        None => rows.remove(key).map_err(store_error)?,
                     };
                 }
             }
-            transaction.commit().map_err(fault)?;
+            transaction.commit().map_err(store_error)?;
             let committed = Some(tables_of(database)?);
             *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
             Ok(())
@@ -222,14 +222,14 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
 }
 
 fn tables_of(database: &Database) -> Result<Arc<Tables>, StoreError> {
-    let transaction = database.begin_read().map_err(fault)?;
-    let open = |table| transaction.open_table(definition(table)).map_err(fault);
+    let transaction = database.begin_read().map_err(store_error)?;
+    let open = |table| transaction.open_table(definition(table)).map_err(store_error);
     let [entries, bodies, by_expiry, by_due] = Table::ALL.map(open);
     Ok(Arc::new([entries?, bodies?, by_expiry?, by_due?]))
 }
 
 fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
-    let mut transaction = database.begin_write().map_err(fault)?;
+    let mut transaction = database.begin_write().map_err(store_error)?;
     transaction.set_quick_repair(true);
     Ok(transaction)
 }
@@ -237,13 +237,13 @@ fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
 /// Creates empty tables.
 fn initialise(database: &Database) -> Result<(), StoreError> {
     let transaction = begin(database)?;
-    let mut about = transaction.open_table(ABOUT).map_err(fault)?;
-    about.insert("format", FORMAT).map_err(fault)?;
-    drop(about);
+    let mut metadata = transaction.open_table(METADATA).map_err(store_error)?;
+    metadata.insert("format", FORMAT).map_err(store_error)?;
+    drop(metadata);
     for table in Table::ALL {
-        transaction.open_table(definition(table)).map_err(fault)?;
+        transaction.open_table(definition(table)).map_err(store_error)?;
     }
-    transaction.commit().map_err(fault)
+    transaction.commit().map_err(store_error)
 }
 
 /// Fails unless the database is a record store of this format.
@@ -262,10 +262,13 @@ fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), Sto
 
 /// The format version of a record store; `None` for another database.
 fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, StoreError> {
-    let transaction = database.begin_read().map_err(fault)?;
-    match transaction.open_table(ABOUT) {
-        Ok(about) => Ok(about.get("format").map_err(fault)?.map(|format| format.value())),
-        Err(TableError::Storage(error)) => Err(fault(error)),
+    let transaction = database.begin_read().map_err(store_error)?;
+    match transaction.open_table(METADATA) {
+        Ok(metadata) => Ok(metadata
+            .get("format")
+            .map_err(store_error)?
+            .map(|format| format.value())),
+        Err(TableError::Storage(error)) => Err(store_error(error)),
         Err(_) => Ok(None),
     }
 }
@@ -284,7 +287,7 @@ fn create(path: &Path) -> Result<(), StoreError> {
     let database = Builder::new()
         .set_cache_size(1 << 20)
         .create(&unfinished)
-        .map_err(|error| cannot_open(&unfinished, error))?;
+        .map_err(|error| open_error(&unfinished, error))?;
     initialise(&database)?;
     drop(database);
     // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard links.
@@ -314,14 +317,14 @@ fn sync_directory_of(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn cannot_open(path: &Path, error: DatabaseError) -> StoreError {
+fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     let path = path.to_owned();
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::Locked { path },
         DatabaseError::Storage(StorageError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
             StoreError::Foreign { path }
         }
-        other => fault(other),
+        other => store_error(other),
     }
 }
 
@@ -329,7 +332,7 @@ fn cannot_open(path: &Path, error: DatabaseError) -> StoreError {
 ///
 /// This is unwind-safe: the state of this module changes only after redb has returned, and redb refuses operations on
 /// locks that a panic has poisoned.
-fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Corrupt {
             what: "redb cannot read its pages".to_owned(),
@@ -338,7 +341,7 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreEr
 }
 
 /// Converts an error of redb.
-fn fault(error: impl Into<::redb::Error>) -> StoreError {
+fn store_error(error: impl Into<::redb::Error>) -> StoreError {
     match error.into() {
         ::redb::Error::Io(error) => StoreError::Io(error),
         error @ ::redb::Error::PreviousIo => StoreError::Io(io::Error::other(error.to_string())),
@@ -383,13 +386,17 @@ mod tests {
             let open = move || {
                 // Without a cache, every read reaches the disk.
                 let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
-                let database = database.map_err(fault)?;
+                let database = database.map_err(store_error)?;
                 if format_of(&database)?.is_none() {
                     initialise(&database)?;
                 }
                 Ok(database)
             };
-            Store::open(RedbBackend::on(Box::new(open)).unwrap(), Limits::default()).unwrap()
+            Store::open(
+                RedbBackend::with_opener(Box::new(open)).unwrap(),
+                Limits::default(),
+            )
+            .unwrap()
         }
     }
 

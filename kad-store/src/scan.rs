@@ -49,11 +49,11 @@ pub struct Page {
     pub next: Option<Slot>,
 }
 
-const FIRST: NodeId = NodeId::from_limbs([0; 4]);
-const LAST: NodeId = NodeId::from_limbs([u64::MAX; 4]);
+const FIRST_ID: NodeId = NodeId::from_limbs([0; 4]);
+const LAST_ID: NodeId = NodeId::from_limbs([u64::MAX; 4]);
 
 /// The greatest slot.
-pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), Kind::Provider, LAST);
+pub(crate) const LAST_SLOT: Slot = slot(Key::from_limbs([u64::MAX; 4]), Kind::Provider, LAST_ID);
 
 impl Scan {
     /// All records.
@@ -66,8 +66,8 @@ impl Scan {
     #[must_use]
     pub const fn keys(first: Key, last: Key, limit: usize) -> Self {
         Self {
-            first: slot(first, Kind::Immutable, FIRST),
-            last: slot(last, Kind::Provider, LAST),
+            first: slot(first, Kind::Immutable, FIRST_ID),
+            last: slot(last, Kind::Provider, LAST_ID),
             after: None,
             due_by: None,
             or_from: None,
@@ -80,8 +80,8 @@ impl Scan {
     #[must_use]
     pub fn slots_of(key: Key, kind: Kind, after_provider: Option<NodeId>, limit: usize) -> Self {
         Self {
-            first: slot(key, kind, FIRST),
-            last: slot(key, kind, LAST),
+            first: slot(key, kind, FIRST_ID),
+            last: slot(key, kind, LAST_ID),
             after: after_provider.map(|provider| slot(key, kind, provider)),
             ..Self::keys(key, key, limit)
         }
@@ -124,7 +124,7 @@ impl Scan {
     }
 
     /// The most records of the page.
-    pub(crate) fn most(&self) -> usize {
+    pub(crate) fn page_size(&self) -> usize {
         self.limit.clamp(1, MAX_PAGE_RECORDS)
     }
 
@@ -137,7 +137,7 @@ impl Scan {
         mut by_slot: impl Iterator<Item = Result<(Slot, UnixTime), StoreError>>,
         mut by_due: impl Iterator<Item = Result<Slot, StoreError>>,
     ) -> Result<Vec<Slot>, StoreError> {
-        let enough = self.most() + 1;
+        let enough = self.page_size() + 1;
         let is_due = |due| {
             self.due_by.is_some_and(|until| due <= until) || self.or_from.is_some_and(|from| due >= from)
         };
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     fn numbered(n: u64) -> Slot {
-        slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, FIRST)
+        slot(Key::from_limbs([n, 0, 0, 0]), Kind::Immutable, FIRST_ID)
     }
 
     /// Chooses from the slots 0..n, of which `due` selects the due ones. Also returns the number of steps.

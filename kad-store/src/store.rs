@@ -15,15 +15,15 @@ use bytes::Bytes;
 use kad_core::record::judge;
 use kad_core::{RawRecord, Record, Slot, Source, UnixTime, Verdict};
 
-pub use self::eviction::{MAX_EVICTED, MAX_LOOKED, MAX_LOOKED_IN_ALL};
+pub use self::eviction::{MAX_EVICTED, MAX_EXAMINED, MAX_EXAMINED_PER_PUT};
 use self::totals::Totals;
-use crate::backend::SLOT;
+use crate::backend::SLOT_BYTES;
 use crate::index::Index;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::reader::Shared;
 use crate::record::is_pinned;
 use crate::scan::LAST_SLOT;
-use crate::tables::{Held, Tables};
+use crate::tables::{SlotContent, Tables};
 use crate::{
     Backend, Change, Entry, EvictionStats, Limits, MemoryBackend, Put, Reader, Scan, StoreError, Table, Usage,
 };
@@ -59,7 +59,7 @@ pub struct Store {
     totals: Totals,
     eviction_stats: EvictionStats,
     /// The slots that were changed since the last flush.
-    changes: BTreeMap<Slot, Changed>,
+    changes: BTreeMap<Slot, PendingChange>,
     /// The records in `changes` that expire, by expiry.
     by_expiry: BTreeSet<(UnixTime, Slot)>,
     /// Bytes of the records in `changes`.
@@ -76,7 +76,7 @@ pub type Judge = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict
 
 /// A slot that was changed since the last flush.
 #[derive(Debug)]
-struct Changed {
+struct PendingChange {
     /// The metadata as of the last flush.
     before: Option<Entry>,
     /// The current record; `None` if it was removed.
@@ -85,7 +85,7 @@ struct Changed {
     is_rewritten: bool,
 }
 
-impl Changed {
+impl PendingChange {
     fn entry(&self) -> Option<Entry> {
         self.after.as_ref().map(|(entry, _)| *entry)
     }
@@ -164,35 +164,35 @@ impl Store {
     /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
         let slot = put.record.slot();
-        let held = self.held(&slot)?;
-        let held_raw = held.as_ref().and_then(|held| held.raw.as_ref());
-        let verdict = (self.judge)(held_raw, put.record, put.expected);
-        let held_own = held.as_ref().and_then(|held| held.entry.own);
-        let own = put.own.max(held_own);
-        let changes_owner = verdict == Verdict::Unchanged && own.is_some() != held_own.is_some();
+        let old = self.content_of(&slot)?;
+        let old_raw = old.as_ref().and_then(|old| old.raw.as_ref());
+        let verdict = (self.judge)(old_raw, put.record, put.expected);
+        let old_own = old.as_ref().and_then(|old| old.entry.own);
+        let own = put.own.max(old_own);
+        let changes_owner = verdict == Verdict::Unchanged && own.is_some() != old_own.is_some();
         let mut victims = Vec::new();
         if verdict == Verdict::Stored || changes_owner {
-            victims = match self.victims_for(&put, held.as_ref(), own.is_some()) {
+            victims = match self.victims_for(&put, old.as_ref(), own.is_some()) {
                 Ok(victims) => victims,
                 Err(refusal) => return self.refuse(refusal),
             };
         }
-        let raw = match (verdict, held_raw) {
+        let raw = match (verdict, old_raw) {
             (Verdict::Stored, _) => copy_of(put.record)?,
-            (Verdict::Unchanged, Some(held)) => held.clone(),
+            (Verdict::Unchanged, Some(old)) => old.clone(),
             _ => return Ok(verdict),
         };
-        let is_rewritten = held_raw.is_none_or(|held| held.as_bytes() != raw.as_bytes());
+        let is_rewritten = old_raw.is_none_or(|old| old.as_bytes() != raw.as_bytes());
         // Otherwise peers that send copies of an own record could delay its renewal for ever.
-        let due = match &held {
-            Some(held) if held_own.is_some() && put.own.is_none() => held.entry.due.min(put.due),
+        let due = match &old {
+            Some(old) if old_own.is_some() && put.own.is_none() => old.entry.due.min(put.due),
             _ => put.due,
         };
         let source = match own {
             Some(_) => Source::UNKNOWN,
-            None => self.sender(&put, held.as_ref()),
+            None => self.source_for(&put, old.as_ref()),
         };
-        let before = held.map(|held| held.entry);
+        let before = old.map(|old| old.entry);
         let is_same = |old: Entry| (old.due, old.own, old.source) == (due, own, source);
         if verdict != Verdict::Stored && before.is_some_and(is_same) {
             return Ok(verdict);
@@ -225,11 +225,11 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn remove(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let Some(held) = self.held(slot)? else {
+        let Some(old) = self.content_of(slot)? else {
             return Ok(false);
         };
         self.check_batch([slot], 0)?;
-        self.delete(*slot, held.entry);
+        self.delete(*slot, old.entry);
         Ok(true)
     }
 
@@ -239,8 +239,8 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn discard(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        match self.held(slot)? {
-            Some(Held { raw: None, .. }) => self.remove(slot),
+        match self.content_of(slot)? {
+            Some(SlotContent { raw: None, .. }) => self.remove(slot),
             _ => Ok(false),
         }
     }
@@ -251,14 +251,14 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn expire(&mut self, now: UnixTime, limit: usize) -> Result<usize, StoreError> {
-        self.resolve()?;
+        self.resolve_failed_commit()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),
             left => limit.min(left),
         };
         let mut expired = Vec::new();
         for (_, slot) in self.by_expiry.range(..=(now, LAST_SLOT)).take(limit) {
-            let entry = self.changes.get(slot).and_then(Changed::entry);
+            let entry = self.changes.get(slot).and_then(PendingChange::entry);
             expired.extend(entry.map(|entry| (*slot, entry)));
         }
         let committed = self
@@ -285,7 +285,7 @@ impl Store {
     /// Errors of the backend. All changes since the last flush are dropped. If the backend has applied some of them
     /// nevertheless, the next operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
-        self.resolve()?;
+        self.resolve_failed_commit()?;
         if self.changes.is_empty() {
             return Ok(());
         }
@@ -314,12 +314,12 @@ impl Store {
     pub fn check(&mut self) -> Result<(), StoreError> {
         // No record has this key, as its kind is invalid.
         let write = |value| {
-            let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT]));
+            let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT_BYTES]));
             self.tables.0.commit(&[Change { table, key, value }])
         };
         write(Some(vec![0; CHECK_BYTES].into()))?;
         write(None)?;
-        self.resolve()
+        self.resolve_failed_commit()
     }
 
     /// Returns a reader, which always sees the latest flush.
@@ -378,7 +378,7 @@ impl Store {
     }
 
     /// Reads which changes of a failed commit were applied.
-    fn resolve(&mut self) -> Result<(), StoreError> {
+    fn resolve_failed_commit(&mut self) -> Result<(), StoreError> {
         if self.uncertain.is_empty() {
             return Ok(());
         }
@@ -392,15 +392,15 @@ impl Store {
         Ok(())
     }
 
-    fn held(&mut self, slot: &Slot) -> Result<Option<Held>, StoreError> {
-        self.resolve()?;
+    fn content_of(&mut self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
+        self.resolve_failed_commit()?;
         match self.changes.get(slot) {
-            Some(changed) => Ok(changed.after.as_ref().map(|(entry, raw)| Held {
+            Some(changed) => Ok(changed.after.as_ref().map(|(entry, raw)| SlotContent {
                 raw: Some(raw.clone()),
                 entry: *entry,
             })),
             None if !self.shared.may_hold(slot.key) => Ok(None),
-            None => self.tables.held(slot),
+            None => self.tables.content_of(slot),
         }
     }
 
@@ -443,7 +443,7 @@ impl Store {
         new: Option<(Entry, RawRecord)>,
         is_rewritten: bool,
     ) {
-        let changed = self.changes.entry(slot).or_insert(Changed {
+        let changed = self.changes.entry(slot).or_insert(PendingChange {
             before: old,
             after: None,
             is_rewritten,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kad_core::{RawRecord, Slot, UnixTime};
 
-use crate::layout::{TIMED, slot_from_bytes, slot_to_bytes, timed_from_bytes};
+use crate::layout::{TIMED_KEY_BYTES, slot_from_bytes, slot_to_bytes, timed_from_bytes};
 use crate::{Backend, Entry, MAX_PAGE_RECORDS, Pair, Scan, StoreError, StoredRecord, Table};
 
 /// The most pairs that one call requests from a backend: a page, and one more to know whether it is the last one.
@@ -17,7 +17,7 @@ pub(crate) struct Tables(pub(crate) Arc<dyn Backend>);
 
 /// The content of a slot.
 #[derive(Debug, Clone)]
-pub(crate) struct Held {
+pub(crate) struct SlotContent {
     /// The record; `None` if it is damaged, so that any record may replace it.
     pub(crate) raw: Option<RawRecord>,
     pub(crate) entry: Entry,
@@ -33,7 +33,7 @@ impl Tables {
     }
 
     /// The record in a slot.
-    pub(crate) fn held(&self, slot: &Slot) -> Result<Option<Held>, StoreError> {
+    pub(crate) fn content_of(&self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
         match self.entries(&[*slot])?[..] {
             [Some(entry)] => Ok(self.bodies(&[(*slot, entry)])?.pop().flatten()),
             _ => Ok(None),
@@ -41,7 +41,7 @@ impl Tables {
     }
 
     /// The records for these entries, in the same order; `None` for a record that was removed after its entry was read.
-    pub(crate) fn bodies(&self, entries: &[(Slot, Entry)]) -> Result<Vec<Option<Held>>, StoreError> {
+    pub(crate) fn bodies(&self, entries: &[(Slot, Entry)]) -> Result<Vec<Option<SlotContent>>, StoreError> {
         let slots: Vec<Slot> = entries.iter().map(|(slot, _)| *slot).collect();
         let bodies = match self.get(Table::Bodies, &slots) {
             // Read them one by one, so that a damaged record does not hide the others.
@@ -51,7 +51,7 @@ impl Tables {
         let read = entries.iter().zip(bodies).map(|((slot, entry), body)| {
             let raw = body.and_then(|body| entry.parse(body));
             match raw.is_some() {
-                true => Ok(Some(Held { raw, entry: *entry })),
+                true => Ok(Some(SlotContent { raw, entry: *entry })),
                 false => self.read_again(slot, *entry),
             }
         });
@@ -60,14 +60,14 @@ impl Tables {
 
     /// Reads a record again whose body does not match its entry. If the entry has changed meanwhile, the two were from
     /// different commits; otherwise the record is damaged.
-    fn read_again(&self, slot: &Slot, mut before: Entry) -> Result<Option<Held>, StoreError> {
+    fn read_again(&self, slot: &Slot, mut before: Entry) -> Result<Option<SlotContent>, StoreError> {
         loop {
             let [Some(entry)] = self.entries(&[*slot])?[..] else {
                 return Ok(None);
             };
             let raw = self.body(slot)?.and_then(|body| entry.parse(body));
             if raw.is_some() || entry == before {
-                return Ok(Some(Held { raw, entry }));
+                return Ok(Some(SlotContent { raw, entry }));
             }
             before = entry;
         }
@@ -122,7 +122,7 @@ impl Tables {
     ) -> impl Iterator<Item = Result<(UnixTime, Slot), StoreError>> + use<'_> {
         let end = match last.as_secs().checked_add(1) {
             Some(end) => end.to_be_bytes().to_vec(),
-            None => vec![u8::MAX; TIMED + 1],
+            None => vec![u8::MAX; TIMED_KEY_BYTES + 1],
         };
         let range = first.as_secs().to_be_bytes().to_vec()..end;
         let pairs = self.pairs(table, range, expected);
@@ -165,7 +165,7 @@ impl Entry {
     }
 }
 
-impl Held {
+impl SlotContent {
     /// The record for the caller of a reader; `None` if it is damaged.
     pub(crate) fn into_stored(self, slot: Slot) -> Option<StoredRecord> {
         let Entry { due, own, source, .. } = self.entry;

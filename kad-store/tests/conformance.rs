@@ -123,14 +123,14 @@ const BUGS: [Bug; 13] = [
 ];
 
 /// A good backend with a bug.
-struct Spoiled {
+struct Faulty {
     backend: Arc<MemoryBackend>,
     bug: Option<Bug>,
     /// What was not committed to the good one yet.
     last: std::sync::Mutex<Vec<Change>>,
 }
 
-impl Spoiled {
+impl Faulty {
     fn has(&self, bug: Bug) -> bool {
         self.bug == Some(bug)
     }
@@ -144,7 +144,7 @@ impl Spoiled {
     }
 }
 
-impl Backend for Spoiled {
+impl Backend for Faulty {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         let mut keys = keys.to_vec();
         if self.has(Bug::SortsTheKeysOfAGet) {
@@ -201,7 +201,7 @@ impl Backend for Spoiled {
     }
 }
 
-impl Drop for Spoiled {
+impl Drop for Faulty {
     fn drop(&mut self) {
         let lost = std::mem::take(&mut *self.last.lock().unwrap());
         let is_lost = |change: &Change| match self.bug {
@@ -221,10 +221,10 @@ impl Drop for Spoiled {
 }
 
 /// Runs the suite and gives what it panicked with.
-fn complaint(bug: Option<Bug>) -> Option<String> {
+fn panic_message(bug: Option<Bug>) -> Option<String> {
     let mut databases: HashMap<String, Arc<MemoryBackend>> = HashMap::new();
     let run = AssertUnwindSafe(|| {
-        conformance::run(Durability::Persistent, |name| Spoiled {
+        conformance::run(Durability::Persistent, |name| Faulty {
             backend: databases.entry(name.to_owned()).or_default().clone(),
             bug,
             last: Default::default(),
@@ -241,12 +241,12 @@ fn complaint(bug: Option<Bug>) -> Option<String> {
 
 #[test]
 fn the_suite_notices_each_planted_bug() {
-    assert_eq!(complaint(None), None, "the wrapper itself breaks nothing");
+    assert_eq!(panic_message(None), None, "the wrapper itself breaks nothing");
     for bug in BUGS {
-        let complaint = complaint(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
+        let panic_message = panic_message(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
         assert!(
-            complaint.contains("rule") || complaint.contains("a reader panicked"),
-            "{bug:?} was noticed, but not as a broken rule: {complaint}"
+            panic_message.contains("rule") || panic_message.contains("a reader panicked"),
+            "{bug:?} was noticed, but not as a broken rule: {panic_message}"
         );
     }
 }

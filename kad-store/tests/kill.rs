@@ -18,7 +18,7 @@ const NAME: &str = "what_was_acknowledged_survives_kill_nine";
 const ROUNDS: u64 = 12;
 const BATCH: u64 = 5;
 /// The child exits after this number of batches if it is not killed.
-const MOST_BATCHES: u64 = 100_000;
+const MAX_BATCHES: u64 = 100_000;
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
@@ -74,7 +74,7 @@ fn whole_batches(store: &Store) -> Vec<u64> {
 fn write_until_killed(folder: &Path) {
     let mut store = open(folder);
     let first = whole_batches(&store).last().map_or(0, |last| last + 1);
-    for batch in first..first + MOST_BATCHES {
+    for batch in first..first + MAX_BATCHES {
         for i in 0..BATCH {
             let record = record(batch, i);
             store.put(Put::new(&record, NOW)).unwrap();

@@ -184,7 +184,7 @@ impl Model {
             .is_some_and(|held| held.own.is_some() == own.is_some() && bytes(&new) <= bytes(held));
         let mut after = self.now.clone();
         after.insert(slot, new);
-        let fits = is_smaller || self.make_room(&mut after, slot, held.is_none());
+        let fits = is_smaller || self.evict(&mut after, slot, held.is_none());
         if !fits {
             return Verdict::Full;
         }
@@ -193,7 +193,7 @@ impl Model {
     }
 
     /// Evicts records for a new one, from a map that already contains it.
-    fn make_room(&self, after: &mut Held, slot: Slot, is_new: bool) -> bool {
+    fn evict(&self, after: &mut Held, slot: Slot, is_new: bool) -> bool {
         let limits = &self.limits;
         let new = after[&slot].clone();
         if new.own.is_some() {
@@ -219,14 +219,14 @@ impl Model {
                     unknown if record.source.is_unknown() && 2 * unknown <= candidates.len() => 0,
                     count => count,
                 };
-                let leaver = candidates
+                let victim = candidates
                     .iter()
                     .max_by_key(|record| (size(record), record.slot.provider.distance(slot.key)));
-                let leaver = leaver.expect("the newcomer is one").slot;
-                if leaver == slot {
+                let victim = victim.expect("the newcomer is one").slot;
+                if victim == slot {
                     return false;
                 }
-                after.remove(&leaver);
+                after.remove(&victim);
             }
         }
         let of_source = |record: &&StoredRecord| record.own.is_none() && record.source == new.source;
@@ -238,9 +238,9 @@ impl Model {
         while let Some(is_short_of_records) = self.shortage(after, is_new) {
             match limits
                 .around
-                .and_then(|around| self.leaver(after, &new, around, is_short_of_records))
+                .and_then(|around| self.victim(after, &new, around, is_short_of_records))
             {
-                Some(leaver) => drop(after.remove(&leaver)),
+                Some(victim) => drop(after.remove(&victim)),
                 None => return false,
             }
         }
@@ -255,7 +255,7 @@ impl Model {
     }
 
     /// The farthest record of the sender that holds most.
-    fn leaver(&self, after: &Held, new: &StoredRecord, around: NodeId, by_records: bool) -> Option<Slot> {
+    fn victim(&self, after: &Held, new: &StoredRecord, around: NodeId, by_records: bool) -> Option<Slot> {
         let size = |record: &StoredRecord| if by_records { 1 } else { bytes(record) };
         let distance = |slot: &Slot| around.distance(slot.key).to_limbs()[0];
         // The version before counts for its sender, and what is more for the newcomer's.
@@ -283,10 +283,10 @@ impl Model {
             .chain(before)
             .filter(|record| record.source == sender);
         let farthest = of_sender.map(|record| distance(&record.slot)).max()?;
-        let leaver = others
+        let victim = others
             .filter(|record| distance(&record.slot) == farthest)
             .min_by_key(|record| (record.source != sender, record.raw.expiry(), record.slot))?;
-        (most > of_newcomer || farthest > distance(&new.slot)).then_some(leaver.slot)
+        (most > of_newcomer || farthest > distance(&new.slot)).then_some(victim.slot)
     }
 
     fn expire(&mut self, now: UnixTime, limit: usize) -> usize {

@@ -81,7 +81,7 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
 }
 
 /// Pseudorandom numbers.
-fn dice() -> impl FnMut() -> u64 {
+fn random() -> impl FnMut() -> u64 {
     let mut state = 1u64;
     move || {
         state = state
@@ -174,10 +174,10 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
 #[test]
 fn of_a_thousand_providers_each_is_seen_about_as_often() {
     let store = filled(1000, 4);
-    let mut dice = dice();
+    let mut random = random();
     let mut seen: BTreeMap<NodeId, usize> = BTreeMap::new();
     for _ in 0..1000 {
-        let start = NodeId::from_limbs([dice(), dice(), 0, 0]);
+        let start = NodeId::from_limbs([random(), random(), 0, 0]);
         for id in page(&store, Some(start)).0 {
             *seen.entry(id).or_default() += 1;
         }

@@ -60,7 +60,7 @@ impl<A: PartialEq> Candidate<A> {
     }
 
     /// Moves on to the next address; returns whether there is one.
-    pub(super) fn drop_address(&mut self) -> bool {
+    pub(super) fn next_address(&mut self) -> bool {
         self.in_use += 1;
         self.address().is_some()
     }

@@ -125,7 +125,7 @@ fn progress_narrows_to_alpha_again() {
 }
 
 #[test]
-fn a_slow_question_is_hedged_and_its_answer_still_counts() {
+fn a_slow_request_is_hedged_and_its_response_still_counts() {
     let mut lookup = lookup(3, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_slow(node(2).id);
@@ -214,7 +214,7 @@ fn into_the_region_all_are_asked_at_once() {
 }
 
 #[test]
-fn the_next_place_goes_to_another_when_one_is_slow() {
+fn another_peer_is_asked_when_one_is_slow() {
     let mut lookup = lookup(20, 1, nodes(1..30));
     assert_eq!(asked(&mut lookup), [1, 2, 3]);
     lookup.on_slow(node(1).id);
@@ -265,7 +265,7 @@ fn far(n: u64) -> Contact<u32> {
 }
 
 /// A lookup of 4 nodes that are likely within 64, from ten contacts at 1000 to 1009.
-fn doubting(max_paths: usize) -> Lookup<u32> {
+fn with_path_check(max_paths: usize) -> Lookup<u32> {
     let mut config = LookupConfig::new(4, 3, 1);
     config.max_paths = max_paths;
     config.result_radius = Distance::from_limbs([64 << 32, 0, 0, 0]);
@@ -274,7 +274,7 @@ fn doubting(max_paths: usize) -> Lookup<u32> {
 }
 
 /// Runs the lookup to its end, with malicious nodes that name only four of their own. Returns the peers asked.
-fn walk_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Vec<u64> {
+fn run_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> Vec<u64> {
     let mut all = Vec::new();
     loop {
         let now = asked(lookup);
@@ -298,14 +298,14 @@ fn walk_among_liars(lookup: &mut Lookup<u32>, honest: impl Fn(u64) -> bool) -> V
 fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
     // All are malicious, except one that only the third of the further paths asks.
     let honest = |id: u64| id == 1005 || id < 100;
-    let mut captured = doubting(1);
-    walk_among_liars(&mut captured, honest);
+    let mut captured = with_path_check(1);
+    run_among_liars(&mut captured, honest);
     assert_eq!(
         captured.results().collect::<Vec<_>>(),
         [200, 202, 204, 206].map(far)
     );
-    let mut lookup = doubting(MAX_PATHS);
-    let all = walk_among_liars(&mut lookup, honest);
+    let mut lookup = with_path_check(MAX_PATHS);
+    let all = run_among_liars(&mut lookup, honest);
     assert_eq!(lookup.results().collect::<Vec<_>>(), [10, 20, 30, 40].map(far));
     assert!(all.contains(&1005));
     let once: BTreeSet<u64> = all.iter().copied().collect();
@@ -314,26 +314,26 @@ fn a_lookup_with_sparse_results_opens_paths_until_one_finds_nearer_nodes() {
 
 #[test]
 fn a_lookup_with_plausible_results_opens_no_further_path() {
-    let mut lookup = doubting(MAX_PATHS);
-    let all = walk_among_liars(&mut lookup, |_| true);
+    let mut lookup = with_path_check(MAX_PATHS);
+    let all = run_among_liars(&mut lookup, |_| true);
     assert_eq!(lookup.paths.len(), 1);
     assert_eq!(all.len(), 7, "three seeds and the four nearest: {all:?}");
 }
 
 #[test]
-fn as_many_paths_must_agree_as_the_end_is_too_thin() {
+fn a_result_that_is_n_times_too_sparse_needs_n_agreeing_paths() {
     // The four nearest reach to 206 where 64 were expected: 3.2 times as far.
-    let mut lookup = doubting(MAX_PATHS);
-    walk_among_liars(&mut lookup, |_| false);
+    let mut lookup = with_path_check(MAX_PATHS);
+    run_among_liars(&mut lookup, |_| false);
     assert_eq!(lookup.paths.len(), 1 + 4);
-    let mut bounded = doubting(3);
-    walk_among_liars(&mut bounded, |_| false);
+    let mut bounded = with_path_check(3);
+    run_among_liars(&mut bounded, |_| false);
     assert_eq!(bounded.paths.len(), 3);
 }
 
 #[test]
-fn the_dead_explain_a_thin_end_only_up_to_a_half() {
-    let mut lookup = doubting(MAX_PATHS);
+fn dead_nodes_explain_a_sparse_result_only_up_to_half_of_k() {
+    let mut lookup = with_path_check(MAX_PATHS);
     for id in asked(&mut lookup) {
         // The malicious nodes also return ids that do not exist.
         let told = (50..80).chain([200, 202, 204, 206]).map(far);
@@ -456,7 +456,7 @@ impl World {
     }
 
     /// Runs the lookup to its end, answering in any order. The bound on requests depends only on the shortlist.
-    fn walk(&self) -> Result<Vec<NodeId>, TestCaseError> {
+    fn run(&self) -> Result<Vec<NodeId>, TestCaseError> {
         let mut config = LookupConfig::new(self.k, 3, self.paths);
         // In most networks the result is implausible, in some far too sparse.
         config.max_paths = MAX_PATHS;
@@ -466,7 +466,7 @@ impl World {
         let seeds = self.ids.iter().rev().take(self.seeds).map(contact);
         let mut lookup = Lookup::new(LOCAL, self.target, config, seeds.map(Seed::from));
         // Each path may refill the whole shortlist, except for the peers already asked.
-        let bound = MAX_ADDRESSES * SHORTLIST_FLOOR.max(SHORTLIST_PER_RESULT * self.k);
+        let bound = MAX_ADDRESSES * MIN_SHORTLIST.max(SHORTLIST_PER_RESULT * self.k);
         let (mut in_flight, mut questions, mut asked) = (Vec::new(), 0, BTreeSet::new());
         let alive = self.alive();
         for step in 0.. {
@@ -514,12 +514,12 @@ proptest! {
     fn honest_networks_give_the_k_nearest(world in worlds(0..1)) {
         let mut nearest = world.alive();
         nearest.truncate(world.k);
-        prop_assert_eq!(world.walk()?, nearest);
+        prop_assert_eq!(world.run()?, nearest);
     }
 
     #[test]
     fn the_dead_among_the_seeds_change_nothing_while_one_lives(world in worlds(0..2)) {
-        let found = world.walk()?;
+        let found = world.run()?;
         let mut nearest = world.alive();
         let one_lives = world.ids.iter().rev().take(world.seeds).any(|seed| nearest.contains(seed));
         nearest.truncate(world.k);
@@ -528,8 +528,8 @@ proptest! {
     }
 
     #[test]
-    fn liars_cost_a_bounded_number_of_questions(world in worlds(0..3)) {
-        let found = world.walk()?;
+    fn liars_cost_a_bounded_number_of_requests(world in worlds(0..3)) {
+        let found = world.run()?;
         prop_assert!(found.is_sorted_by_key(|id| id.distance(world.target)));
         prop_assert!(found.len() <= world.k);
         let alive = world.alive();

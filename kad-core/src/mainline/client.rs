@@ -34,16 +34,16 @@ const MAX_BURST: u64 = 500;
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries outside of lookups are sent again after this time, and end after twice this time.
-const RETRANSMIT_AFTER: Duration = Duration::from_millis(1500);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(1500);
 
 /// Contacts with which a bootstrap is complete, so that a lookup does not depend on a single node.
-const ENOUGH_CONTACTS: usize = 4;
+const BOOTSTRAP_CONTACTS: usize = 4;
 
 /// Nodes returned by one responder that a bootstrap tries, so that no single node chooses the contacts.
-const NAMED_PER_RESPONDER: usize = 2;
+const CONTACTS_PER_RESPONDER: usize = 2;
 
 /// Interval of PINGs to idle contacts. No other node depends on the table of a client.
-const REFRESH: Duration = Duration::from_secs(24 * 3600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// Identifies an operation in [`Output::Finished`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -143,7 +143,7 @@ impl Client {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH);
+        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH_INTERVAL);
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {
@@ -244,7 +244,7 @@ impl Client {
             |_: &_, transaction: &mut Transaction| transaction.due().is_some_and(|due| due <= now.monotonic);
         for (id, mut transaction) in self.transactions.extract_if(.., is_due).collect::<Vec<_>>() {
             if let Timer::Retransmit(_) = transaction.timer {
-                transaction.timer = Timer::Expire(now.monotonic + RETRANSMIT_AFTER);
+                transaction.timer = Timer::Expire(now.monotonic + RETRANSMIT_DELAY);
                 self.transmit(now, id, transaction);
             }
         }
@@ -288,7 +288,7 @@ impl Client {
                     .query(now, Command::FindNode { target }, &mut self.outbox);
                 operation.queries.push(query);
             }
-            let timer = Timer::Retransmit(now.monotonic + RETRANSMIT_AFTER);
+            let timer = Timer::Retransmit(now.monotonic + RETRANSMIT_DELAY);
             for (to, query) in queries.into_iter().take(MAX_ANSWERS) {
                 self.send(now, to, query, Some(id), timer);
             }
@@ -325,7 +325,7 @@ impl Client {
                 crate::Output::Deadline(_) | crate::Output::Response { .. } => {}
             }
         }
-        let has_contacts = self.contacts().nth(ENOUGH_CONTACTS - 1).is_some();
+        let has_contacts = self.contacts().nth(BOOTSTRAP_CONTACTS - 1).is_some();
         let is_complete = |id: &OperationId, operation: &mut Operation| {
             let is_awaited = |sent: &Transaction| sent.operation == Some(*id) && sent.due().is_some();
             operation.queries.is_empty() && !self.transactions.values().any(is_awaited)
@@ -438,7 +438,7 @@ impl Client {
             }
         } else if let (Query::FindNode(_), Some(id)) = (&transaction.query, response.id) {
             // Only the state machine adds contacts, once they have answered it.
-            closer.truncate(NAMED_PER_RESPONDER);
+            closer.truncate(CONTACTS_PER_RESPONDER);
             closer.push(Contact::new(id.to_node_id(), from));
             let ping = |contact| self.core.query(now, Command::Ping { contact }, &mut self.outbox);
             pings.extend(closer.into_iter().map(ping));

@@ -8,7 +8,7 @@ use crate::ID_BITS;
 /// The non-empty buckets among 0 to 255, one after another in one array.
 ///
 /// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`. An empty bucket
-/// takes no memory, and the arrays grow by [`GROWTH`] items instead of doubling.
+/// takes no memory, and the arrays grow by [`GROWTH_STEP`] items instead of doubling.
 #[derive(Debug, Clone)]
 pub(super) struct Buckets<T> {
     exists: [u64; 4],
@@ -18,7 +18,7 @@ pub(super) struct Buckets<T> {
 }
 
 /// Items by which a full array grows.
-const GROWTH: usize = 8;
+const GROWTH_STEP: usize = 8;
 
 /// The most items of all buckets together, whose positions have 16 bits. A network of a million nodes fills
 /// 1/200 of that with buckets of 20.
@@ -96,10 +96,10 @@ impl<T> Buckets<T> {
 
     /// Removes the first item for which `is` holds.
     pub(super) fn take_where(&mut self, index: u32, is: impl FnMut(&T) -> bool) -> Option<T> {
-        let place = self.bucket(index).iter().position(is)?;
+        let position = self.bucket(index).iter().position(is)?;
         let (rank, item) = (
             self.rank(index),
-            self.items.remove(self.range(index).start + place),
+            self.items.remove(self.range(index).start + position),
         );
         self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
         if self.range(index).is_empty() {
@@ -109,21 +109,21 @@ impl<T> Buckets<T> {
         Some(item)
     }
 
-    fn insert_at(&mut self, index: u32, place: usize, item: T) {
+    fn insert_at(&mut self, index: u32, position: usize, item: T) {
         assert!(index < ID_BITS, "callers pass the bucket of another id");
         let rank = self.rank(index);
         if !self.exists(index) {
             let end = self.range(index).end as u16;
             if self.ends.len() == self.ends.capacity() {
-                self.ends.reserve_exact(GROWTH);
+                self.ends.reserve_exact(GROWTH_STEP);
             }
             self.ends.insert(rank, end);
             self.exists[(index / 64) as usize] |= 1 << (index % 64);
         }
         if self.items.len() == self.items.capacity() {
-            self.items.reserve_exact(GROWTH);
+            self.items.reserve_exact(GROWTH_STEP);
         }
-        self.items.insert(place, item);
+        self.items.insert(position, item);
         self.ends[rank..].iter_mut().for_each(|end| *end += 1);
     }
 

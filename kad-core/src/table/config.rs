@@ -116,7 +116,7 @@ impl TableConfig {
         let mut wide = Vec::new();
         for bucket in 0.. {
             let share = max_contacts >> (bucket + 1);
-            let size = share + SPREAD * share.isqrt();
+            let size = share + SPARE_DEVIATIONS * share.isqrt();
             let ordinary = self.bucket_size(bucket);
             // From here on, ordinary buckets are large enough.
             if size <= ordinary && bucket as usize >= self.wide.len() {
@@ -143,7 +143,7 @@ impl TableConfig {
     }
 
     /// The number of contacts of a bucket that faster ones may not replace.
-    pub(super) fn protected_places(&self, bucket: u32) -> usize {
+    pub(super) fn min_protected(&self, bucket: u32) -> usize {
         let size = self.bucket_size(bucket);
         size - size.saturating_mul(self.proximity_share.min(100).into()) / 100
     }
@@ -156,7 +156,7 @@ pub const DEFAULT_FULL_CONTACTS: usize = 16_384;
 pub const MAX_FULL_CONTACTS: usize = 49_152;
 
 /// Standard deviations above its mean that a bucket of a full table holds: one network in 30,000 needs more.
-const SPREAD: usize = 4;
+const SPARE_DEVIATIONS: usize = 4;
 
 #[cfg(test)]
 mod tests {
@@ -165,12 +165,12 @@ mod tests {
     use crate::table::{InsertResult, RoutingTable};
     use crate::{Contact, ID_BITS, Instant, MAX_CLOSER, NodeId};
 
-    fn places(config: &TableConfig) -> usize {
+    fn capacity(config: &TableConfig) -> usize {
         (0..ID_BITS).map(|bucket| config.bucket_size(bucket)).sum()
     }
 
     #[test]
-    fn a_full_table_has_the_places_that_it_promises_and_never_more_than_there_can_be() {
+    fn a_full_table_has_the_configured_capacity_within_the_maximum() {
         for max_contacts in [
             0,
             1,
@@ -183,8 +183,8 @@ mod tests {
             for k in [1, 20, MAX_CLOSER] {
                 let ordinary = TableConfig::new(k, 0);
                 let full = ordinary.clone().full(max_contacts);
-                assert!(places(&full) >= max_contacts.min(MAX_FULL_CONTACTS));
-                assert!(places(&full) <= usize::from(u16::MAX), "{}", places(&full));
+                assert!(capacity(&full) >= max_contacts.min(MAX_FULL_CONTACTS));
+                assert!(capacity(&full) <= usize::from(u16::MAX), "{}", capacity(&full));
                 let (mut narrower, mut before) = (true, usize::MAX);
                 for bucket in 0..ID_BITS {
                     let size = full.bucket_size(bucket);
@@ -241,13 +241,13 @@ mod tests {
         for _ in 0..6000 {
             let newcomer = contact(&mut rng);
             let index = table.local().distance(newcomer.id.to_key()).leading_zeros();
-            let room = table.has_room(index);
+            let has_capacity = table.has_room(index);
             let admitted = table.answered(Instant::ZERO, &newcomer, None);
-            assert_eq!(admitted == InsertResult::Added, room);
-            assert_eq!(!room, matches!(admitted, InsertResult::Waiting { .. }));
+            assert_eq!(admitted == InsertResult::Added, has_capacity);
+            assert_eq!(!has_capacity, matches!(admitted, InsertResult::Waiting { .. }));
             all.push((index, newcomer.id));
         }
-        assert!(table.len() <= places(&config) && table.len() >= 512);
+        assert!(table.len() <= capacity(&config) && table.len() >= 512);
         // A bucket in which there are no more than k has all of them, however many there are elsewhere.
         for bucket in 0..ID_BITS {
             let there = all.iter().filter(|(index, _)| *index == bucket).count();

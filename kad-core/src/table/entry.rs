@@ -20,7 +20,7 @@ pub(super) struct TableEntry<A> {
 const PROTECTED: u8 = 1 << 7;
 
 /// The largest number of failures that fits.
-pub(super) const MOST_FAILURES: u8 = PROTECTED - 1;
+pub(super) const FAILURES_MASK: u8 = PROTECTED - 1;
 
 /// Up to 16.7 s in microseconds, big-endian. In three bytes, because a fourth would cost eight for each contact.
 #[derive(Debug, Clone, Copy, Default)]
@@ -55,15 +55,15 @@ pub struct Entry<'t, A> {
 
 impl<A: Address> TableEntry<A> {
     pub(super) fn new(now: Instant, contact: &Contact<A>, rtt: Option<Duration>) -> Self {
-        let mut known = Self {
+        let mut entry = Self {
             contact: contact.clone(),
             last_seen: now,
             rtt: 0,
             deviation: Micros24::default(),
             flags: 0,
         };
-        known.measure(rtt);
-        known
+        entry.measure(rtt);
+        entry
     }
 
     pub(super) fn answered(&mut self, now: Instant, contact: &Contact<A>, rtt: Option<Duration>) {
@@ -78,14 +78,14 @@ impl<A: Address> TableEntry<A> {
 
     /// One more request has failed.
     pub(super) fn fail(&mut self) {
-        if self.failures() < MOST_FAILURES {
+        if self.failures() < FAILURES_MASK {
             self.flags += 1;
         }
     }
 
     /// Consecutive requests that failed.
     pub(super) const fn failures(&self) -> u8 {
-        self.flags & MOST_FAILURES
+        self.flags & FAILURES_MASK
     }
 
     /// Whether faster contacts may not replace it: see `proximity.rs`.

@@ -32,18 +32,18 @@ impl<A: Address> RoutingTable<A> {
     pub(super) fn replaced_by_neighbour(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         let newcomer = self.distance(newcomer);
         let farthest = |flagged: bool| {
-            let places = self.live.bucket(index).iter().enumerate();
-            places
-                .filter(|(_, known)| !flagged || known.failures() > 0)
-                .map(|(place, known)| (self.distance(known.contact.id), place))
+            let positions = self.live.bucket(index).iter().enumerate();
+            positions
+                .filter(|(_, entry)| !flagged || entry.failures() > 0)
+                .map(|(position, entry)| (self.distance(entry.contact.id), position))
                 .max()
                 .filter(|&(distance, _)| {
                     let nearer = self.nearer(index, distance) + usize::from(newcomer < distance);
                     nearer >= self.config.neighbourhood
                 })
         };
-        let (_, place) = farthest(true).or_else(|| farthest(false))?;
-        Some(place)
+        let (_, position) = farthest(true).or_else(|| farthest(false))?;
+        Some(position)
     }
 
     /// Contacts that are nearer than all of a bucket.
@@ -54,7 +54,7 @@ impl<A: Address> RoutingTable<A> {
     /// Contacts that are nearer than this distance, which lies in this bucket.
     fn nearer(&self, index: u32, distance: Distance) -> usize {
         let bucket = self.live.bucket(index).iter();
-        let nearer = bucket.filter(|known| self.distance(known.contact.id) < distance);
+        let nearer = bucket.filter(|entry| self.distance(entry.contact.id) < distance);
         self.in_nearer_buckets(index) + nearer.count()
     }
 }

@@ -29,11 +29,11 @@ use crate::Address;
 
 /// A contact is faster if its round trip is at most three quarters of the other one: smoothed round trips of one path
 /// vary by less than a quarter.
-const CLEARLY_FASTER: (u64, u64) = (3, 4);
+const FASTER_RATIO: (u64, u64) = (3, 4);
 
 /// Twice the neighbourhood must be nearer than a bucket that chooses by proximity, because estimates of where the
 /// neighbourhood ends vary from node to node.
-const NEIGHBOURHOODS_KEPT: usize = 2;
+const EXEMPT_NEIGHBOURHOODS: usize = 2;
 
 impl<A: Address> RoutingTable<A> {
     /// The position in its full bucket of the slowest contact that a faster new one may replace.
@@ -42,25 +42,25 @@ impl<A: Address> RoutingTable<A> {
         if self.config.proximity_share == 0 || !self.is_far(index) {
             return None;
         }
-        let is_open = self.is_open(index);
-        let (numerator, denominator) = CLEARLY_FASTER;
+        let is_replaceable = self.is_replaceable(index);
+        let (numerator, denominator) = FASTER_RATIO;
         let bucket = self.live.bucket(index).iter().enumerate();
-        let slower = bucket.filter_map(|(place, known)| {
-            let other = known.rtt().filter(|_| is_open(known))?;
+        let slower = bucket.filter_map(|(position, entry)| {
+            let other = entry.rtt().filter(|_| is_replaceable(entry))?;
             let slower = u64::from(rtt) * denominator <= u64::from(other) * numerator;
-            (slower && !self.leaves_a_gap(index, known, newcomer.contact.id)).then_some((other, place))
+            (slower && !self.leaves_a_gap(index, entry, newcomer.contact.id)).then_some((other, position))
         });
-        slower.max().map(|(_, place)| place)
+        slower.max().map(|(_, position)| position)
     }
 
     /// Whether a contact of this bucket may be replaced by a faster one, or by one of another region.
-    pub(super) fn is_open(&self, index: u32) -> impl Fn(&TableEntry<A>) -> bool {
+    pub(super) fn is_replaceable(&self, index: u32) -> impl Fn(&TableEntry<A>) -> bool {
         let protected = self.protected(index);
         // Before the first replacement no contact is protected, and then all are.
         let begun = protected > 0;
         let would_have = if begun { protected } else { self.bucket_len(index) };
-        let spare = would_have > self.config.protected_places(index);
-        move |known| spare || begun && !known.is_protected()
+        let spare = would_have > self.config.min_protected(index);
+        move |entry| spare || begun && !entry.is_protected()
     }
 
     /// A contact of this bucket is replaced by one that is faster or of another region. At the first time all contacts
@@ -68,23 +68,23 @@ impl<A: Address> RoutingTable<A> {
     pub(super) fn begin_protection(&mut self, index: u32) {
         if self.protected(index) == 0 {
             let bucket = self.live.bucket_mut(index);
-            bucket.iter_mut().for_each(|known| known.set_protected(true));
+            bucket.iter_mut().for_each(|entry| entry.set_protected(true));
         }
     }
 
     /// Whether a contact that enters a bucket is protected.
     pub(super) fn protects_newcomers(&self, index: u32) -> bool {
-        (1..self.config.protected_places(index)).contains(&self.protected(index))
+        (1..self.config.min_protected(index)).contains(&self.protected(index))
     }
 
     fn protected(&self, index: u32) -> usize {
         let bucket = self.live.bucket(index).iter();
-        bucket.filter(|known| known.is_protected()).count()
+        bucket.filter(|entry| entry.is_protected()).count()
     }
 
     /// Whether a bucket is far enough from the neighbourhood to choose by proximity.
     pub(super) fn is_far(&self, index: u32) -> bool {
         let kept = self.config.bucket_size.max(self.config.neighbourhood);
-        self.in_nearer_buckets(index) >= kept.saturating_mul(NEIGHBOURHOODS_KEPT)
+        self.in_nearer_buckets(index) >= kept.saturating_mul(EXEMPT_NEIGHBOURHOODS)
     }
 }

@@ -51,7 +51,7 @@ impl<A: Address> RoutingTable<A> {
     /// Whether a peer may be responsible for all keys with a prefix: fewer than 2 k known nodes, this one included, are
     /// or may be nearer to one of them. Twice k, because the peer may not know all of these yet.
     pub(crate) fn may_be_responsible(&self, id: NodeId, prefix: Prefix, k: usize) -> bool {
-        let others = self.live.all().iter().map(|known| known.contact.id);
+        let others = self.live.all().iter().map(|entry| entry.contact.id);
         let others = others.chain([self.local]).filter(|&other| other != id);
         let nearer = others.filter(|other| {
             let bit = other.distance(id.to_key()).leading_zeros();

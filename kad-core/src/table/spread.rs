@@ -23,7 +23,7 @@ use super::{RoutingTable, TableEntry};
 use crate::{Address, Distance, NodeId};
 
 /// A bucket has at most 2^6 regions: wide buckets of more than 64 contacts gain little from more.
-const MOST_REGION_BITS: u32 = 6;
+const MAX_REGION_BITS: u32 = 6;
 
 impl<A: Address> RoutingTable<A> {
     /// The position in its full bucket of the contact that a new one from an empty region replaces.
@@ -35,28 +35,30 @@ impl<A: Address> RoutingTable<A> {
         if counts[self.region(index, newcomer)] > 0 {
             return None;
         }
-        let is_open = self.is_open(index);
+        let is_replaceable = self.is_replaceable(index);
         let open = self.live.bucket(index).iter().enumerate();
-        let region_size = |known: &TableEntry<A>| counts[self.region(index, known.contact.id)];
-        open.filter(|(_, known)| is_open(known) && region_size(known) > 1)
-            .max_by_key(|&(place, known)| (known.failures() > 0, known.rtt(), region_size(known), place))
-            .map(|(place, _)| place)
+        let region_size = |entry: &TableEntry<A>| counts[self.region(index, entry.contact.id)];
+        open.filter(|(_, entry)| is_replaceable(entry) && region_size(entry) > 1)
+            .max_by_key(|&(position, entry)| {
+                (entry.failures() > 0, entry.rtt(), region_size(entry), position)
+            })
+            .map(|(position, _)| position)
     }
 
     /// Whether a region would lose its only contact if a new one replaced this contact.
-    pub(super) fn leaves_a_gap(&self, index: u32, known: &TableEntry<A>, newcomer: NodeId) -> bool {
+    pub(super) fn leaves_a_gap(&self, index: u32, entry: &TableEntry<A>, newcomer: NodeId) -> bool {
         if !self.config.spread {
             return false;
         }
-        let region = self.region(index, known.contact.id);
+        let region = self.region(index, entry.contact.id);
         region != self.region(index, newcomer) && self.counts(index)[region] < 2
     }
 
     /// Contacts of each region of a bucket.
-    fn counts(&self, index: u32) -> [u16; 1 << MOST_REGION_BITS] {
-        let mut counts = [0; 1 << MOST_REGION_BITS];
-        for known in self.live.bucket(index) {
-            counts[self.region(index, known.contact.id)] += 1;
+    fn counts(&self, index: u32) -> [u16; 1 << MAX_REGION_BITS] {
+        let mut counts = [0; 1 << MAX_REGION_BITS];
+        for entry in self.live.bucket(index) {
+            counts[self.region(index, entry.contact.id)] += 1;
         }
         counts
     }
@@ -66,7 +68,7 @@ impl<A: Address> RoutingTable<A> {
         bits(
             self.distance(id),
             index + 1,
-            capacity.ilog2().min(MOST_REGION_BITS),
+            capacity.ilog2().min(MAX_REGION_BITS),
         )
     }
 }

@@ -12,9 +12,9 @@ mod spread;
 
 /// An address whose groups are its upper bytes, or none if they are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Street(u32);
+struct TestAddress(u32);
 
-impl Address for Street {
+impl Address for TestAddress {
     fn groups(&self) -> Option<AddressGroups> {
         (self.0 >= 1 << 16).then_some(AddressGroups {
             wide: u64::from(self.0 >> 24),
@@ -27,20 +27,20 @@ impl Address for Street {
 const LOCAL: NodeId = NodeId::from_limbs([0; 4]);
 
 /// The nth contact of bucket 0, at a private address.
-fn far(n: u64) -> Contact<Street> {
-    Contact::new(NodeId::from_limbs([1 << 63, 0, 0, n]), Street(n as u32))
+fn far(n: u64) -> Contact<TestAddress> {
+    Contact::new(NodeId::from_limbs([1 << 63, 0, 0, n]), TestAddress(n as u32))
 }
 
 fn at(micros: u64) -> Instant {
     Instant::from_micros(micros)
 }
 
-fn table_of(k: usize) -> RoutingTable<Street> {
+fn table_of(k: usize) -> RoutingTable<TestAddress> {
     RoutingTable::new(LOCAL, TableConfig::new(k, 0))
 }
 
 /// A table whose bucket 0 holds the contacts 0..k, seen in that order.
-fn full(k: u64) -> RoutingTable<Street> {
+fn full(k: u64) -> RoutingTable<TestAddress> {
     let mut table = table_of(k as usize);
     for n in 0..k {
         assert_eq!(table.answered(at(n), &far(n), None), InsertResult::Added);
@@ -48,7 +48,7 @@ fn full(k: u64) -> RoutingTable<Street> {
     table
 }
 
-fn ids(table: &RoutingTable<Street>) -> Vec<u64> {
+fn ids(table: &RoutingTable<TestAddress>) -> Vec<u64> {
     table
         .contacts()
         .map(|entry| entry.contact.id.to_limbs()[3])
@@ -63,7 +63,7 @@ fn a_failure_at_an_unverified_address_counts_against_no_contact() {
         InsertResult::Waiting { probe: Some(far(0)) }
     );
     for n in [0, 2] {
-        let lie = Contact::new(far(n).id, Street(99));
+        let lie = Contact::new(far(n).id, TestAddress(99));
         assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
         assert_eq!(table.failed(Instant::ZERO, &lie), RemoveResult::Unknown);
     }
@@ -75,8 +75,8 @@ fn a_failure_at_an_unverified_address_counts_against_no_contact() {
 }
 
 /// The nth contact of bucket 0 in a group of addresses.
-fn placed(n: u64, wide: u32, narrow: u32) -> Contact<Street> {
-    Contact::new(far(n).id, Street(wide << 24 | narrow << 16 | n as u32))
+fn in_group(n: u64, wide: u32, narrow: u32) -> Contact<TestAddress> {
+    Contact::new(far(n).id, TestAddress(wide << 24 | narrow << 16 | n as u32))
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn a_bucket_takes_two_of_a_narrow_group_and_five_of_a_wide_one() {
         (6, 1, 5, false),
         (7, 2, 1, true),
     ] {
-        let contact = placed(n, wide, narrow);
+        let contact = in_group(n, wide, narrow);
         assert_eq!(table.wants(&contact), takes, "contact {n}");
         let expected = if takes {
             InsertResult::Added
@@ -109,11 +109,11 @@ fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
     let mut table = table_of(20);
     for (n, narrow) in [(0, 1), (1, 1), (2, 2)] {
         assert_eq!(
-            table.answered(at(n), &placed(n, 1, narrow), None),
+            table.answered(at(n), &in_group(n, 1, narrow), None),
             InsertResult::Added
         );
     }
-    let moved = placed(2, 1, 1);
+    let moved = in_group(2, 1, 1);
     assert!(!table.wants(&moved));
     assert_eq!(
         table.answered(at(9), &moved, None),
@@ -121,15 +121,15 @@ fn a_contact_that_moves_into_a_full_group_stays_where_it_was() {
     );
     assert_eq!(
         table.get(moved.id).map(|entry| *entry.contact),
-        Some(placed(2, 1, 2))
+        Some(in_group(2, 1, 2))
     );
     // Within its own group it may move.
     assert_eq!(
-        table.answered(at(9), &placed(0, 1, 1), None),
+        table.answered(at(9), &in_group(0, 1, 1), None),
         InsertResult::Updated
     );
     assert_eq!(
-        table.answered(at(9), &placed(2, 1, 3), None),
+        table.answered(at(9), &in_group(2, 1, 3), None),
         InsertResult::Updated
     );
 }
@@ -148,7 +148,7 @@ fn a_full_bucket_keeps_its_old_live_contacts() {
 }
 
 #[test]
-fn two_failures_in_a_row_end_a_place_and_the_freshest_that_waits_takes_it() {
+fn two_consecutive_failures_remove_a_contact_and_promote_the_freshest_replacement() {
     let mut table = full(3);
     // A table of three is all neighbourhood, where the nearest counts more than the freshest.
     table.config.neighbourhood = 0;
@@ -207,7 +207,7 @@ fn a_contact_seen_this_very_moment_is_not_probed() {
 #[test]
 fn the_own_id_is_refused() {
     let mut table = table_of(3);
-    let own = Contact::new(LOCAL, Street(1));
+    let own = Contact::new(LOCAL, TestAddress(1));
     assert!(!table.wants(&own));
     assert_eq!(
         table.answered(at(1), &own, None),
@@ -232,7 +232,7 @@ fn wide_buckets_take_more() {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(2, 0).with_wide(&[5, 3]));
     for n in 0..10 {
         for bucket in 0..3 {
-            let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), Street(1));
+            let contact = Contact::new(NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]), TestAddress(1));
             let room = table.bucket_len(bucket) < [5, 3, 2][bucket as usize];
             assert_eq!(table.has_room(bucket), room);
             assert_eq!(table.answered(at(n), &contact, None) == InsertResult::Added, room);
@@ -250,7 +250,7 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
         let (bucket, low) = (n / 300, n % 300);
         let mut limbs = [0, 0, 0, u64::from(low)];
         limbs[bucket as usize / 64] |= 1 << (63 - bucket % 64);
-        let contact = Contact::new(NodeId::from_limbs(limbs), Street(1));
+        let contact = Contact::new(NodeId::from_limbs(limbs), TestAddress(1));
         if full.is_none() && !table.has_room(bucket) {
             full = Some(table.len());
         }
@@ -258,7 +258,7 @@ fn a_table_takes_65535_contacts_and_no_more_whatever_its_buckets_would() {
     }
     assert_eq!((full, table.len()), (Some(65_535), 65_535));
     // Not even a neighbour enters: its bucket has no contact that can be evicted.
-    let near = Contact::new(NodeId::from_limbs([0, 0, 0, 1 << 34]), Street(1));
+    let near = Contact::new(NodeId::from_limbs([0, 0, 0, 1 << 34]), TestAddress(1));
     assert!(matches!(
         table.answered(at(1 << 20), &near, None),
         InsertResult::Waiting { .. }
@@ -279,7 +279,7 @@ fn round_trips_are_smoothed_and_forgotten_with_the_address() {
     assert_eq!((entry.rtt, entry.deviation), (Some(ms(90)), ms(50)));
     let _ = table.answered(at(3), &far(0), Some(Duration::MAX));
     assert!(table.get(far(0).id).unwrap().deviation < Duration::from_secs(17));
-    let _ = table.answered(at(4), &Contact::new(far(0).id, Street(77)), None);
+    let _ = table.answered(at(4), &Contact::new(far(0).id, TestAddress(77)), None);
     assert_eq!(table.get(far(0).id).unwrap().rtt, None);
 }
 

@@ -26,7 +26,7 @@ pub const MAX_SOCKETS: usize = 4;
 pub const SMALLEST_SOCKET: usize = 1 + 4 + 1;
 
 /// First port above the system ports (RFC 6335), on which nodes do not run.
-const FIRST_FREE_PORT: u16 = 1024;
+const FIRST_USER_PORT: u16 = 1024;
 
 /// An address that messages can carry.
 ///
@@ -186,7 +186,7 @@ pub(super) fn read<A: EncodeAddress>(
 
 /// Whether any internet host can reach this address: it is not special (RFC 6890), and the port is not a system port.
 fn is_global(socket: SocketAddr) -> bool {
-    if socket.port() < FIRST_FREE_PORT {
+    if socket.port() < FIRST_USER_PORT {
         return false;
     }
     match socket.ip().to_canonical() {

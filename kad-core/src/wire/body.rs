@@ -53,13 +53,13 @@ pub fn open(frame: &Bytes) -> Result<(Header, BodyReader<'_>), DecodeError> {
 }
 
 /// Reads a body from start to end.
-pub struct BodyReader<'a>(DecoderImpl<Rest<'a>, Config, ()>);
+pub struct BodyReader<'a>(DecoderImpl<Unread<'a>, Config, ()>);
 
 impl<'a> BodyReader<'a> {
     /// A reader of these bytes.
     #[must_use]
     pub fn new(body: &'a [u8]) -> Self {
-        Self(DecoderImpl::new(Rest(body), CONFIG, ()))
+        Self(DecoderImpl::new(Unread(body), CONFIG, ()))
     }
 
     /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has bincode's `Decode`.
@@ -67,7 +67,7 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If the bytes are not such a value.
     pub fn value<T: Decode<()>>(&mut self) -> Result<T, DecodeError> {
-        T::decode(&mut self.0).map_err(refusal)
+        T::decode(&mut self.0).map_err(decode_error)
     }
 
     /// Reads a byte string without copying it.
@@ -75,7 +75,7 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If it is longer than the body.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
-        BorrowDecode::borrow_decode(&mut self.0).map_err(refusal)
+        BorrowDecode::borrow_decode(&mut self.0).map_err(decode_error)
     }
 
     /// Reads the length of a list whose elements have at least `min_size` bytes each.
@@ -240,9 +240,9 @@ impl BodyWriter {
 }
 
 /// The unread part of a body.
-struct Rest<'a>(&'a [u8]);
+struct Unread<'a>(&'a [u8]);
 
-impl Reader for Rest<'_> {
+impl Reader for Unread<'_> {
     #[inline]
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), bincode::error::DecodeError> {
         bytes.copy_from_slice(self.take_bytes(bytes.len())?);
@@ -260,7 +260,7 @@ impl Reader for Rest<'_> {
     }
 }
 
-impl<'a> BorrowReader<'a> for Rest<'a> {
+impl<'a> BorrowReader<'a> for Unread<'a> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], bincode::error::DecodeError> {
         let Some((taken, rest)) = self.0.split_at_checked(length) else {
@@ -273,7 +273,7 @@ impl<'a> BorrowReader<'a> for Rest<'a> {
 }
 
 /// Capacity reserved after a large value, for the fields that follow it.
-const SPARE: usize = 64;
+const SPARE_BYTES: usize = 64;
 
 /// A buffer that refuses to exceed [`MAX_FRAME`].
 struct Frame(Vec<u8>);
@@ -286,7 +286,7 @@ impl Writer for Frame {
         }
         if self.0.capacity() - self.0.len() < bytes.len() {
             // The fields behind a large record must not make the buffer twice as large.
-            self.0.reserve(bytes.len() + SPARE);
+            self.0.reserve(bytes.len() + SPARE_BYTES);
         }
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -295,7 +295,7 @@ impl Writer for Frame {
 
 /// A value beyond the limit cannot fit into the frame, so the frame counts as truncated.
 #[cold]
-fn refusal(error: bincode::error::DecodeError) -> DecodeError {
+fn decode_error(error: bincode::error::DecodeError) -> DecodeError {
     use bincode::error::DecodeError as Inner;
     match error {
         Inner::UnexpectedEnd { .. } | Inner::LimitExceeded => DecodeError::Truncated,

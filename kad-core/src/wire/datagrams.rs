@@ -220,11 +220,11 @@ mod tests {
     fn altered_datagrams_and_those_of_other_networks_and_earlier_runs_are_refused() {
         let (mut a, mut b) = (node(1, "n"), node(2, "n"));
         let (asked, answered) = exchange(&mut a, &mut b);
-        for place in 0..asked.len() {
+        for index in 0..asked.len() {
             let mut altered = asked.clone();
-            altered[place] ^= 1;
-            assert_eq!(b.decode(NOW, &altered, 1).err(), Some(None), "byte {place}");
-            assert!(b.decode(NOW, &asked[..place], 1).is_err());
+            altered[index] ^= 1;
+            assert_eq!(b.decode(NOW, &altered, 1).err(), Some(None), "byte {index}");
+            assert!(b.decode(NOW, &asked[..index], 1).is_err());
         }
         assert!(node(2, "other").decode(NOW, &asked, 1).is_err());
         a.session += 1;

@@ -156,12 +156,12 @@ pub(super) fn peer_record<A>(now: UnixTime, response: &Response<A>) -> Result<Op
 pub(super) fn read_peer_record(
     cx: &Context<'_>,
     bytes: &[u8],
-    asked: &Request,
+    request: &Request,
 ) -> Result<Option<Record>, DecodeError> {
     let Request::FindNode {
         target,
         peer_record: true,
-    } = *asked
+    } = *request
     else {
         return Ok(None);
     };
@@ -184,9 +184,9 @@ pub(super) fn read<A: EncodeAddress>(
     cx: &mut Context<'_>,
     kind: u8,
     body: &mut BodyReader<'_>,
-    asked: &Request,
+    request: &Request,
 ) -> Result<Response<A>, DecodeError> {
-    match (kind, asked) {
+    match (kind, request) {
         (kind::PONG, Request::Ping) => {
             let unix = UnixTime::from_secs(body.value()?);
             // The observed address may be private; it is never dialled.
@@ -198,7 +198,7 @@ pub(super) fn read<A: EncodeAddress>(
             let peer_record = None; // An extension, read when the body ends.
             Ok(Response::Nodes { closer, peer_record })
         }
-        (kind::VALUES, Request::FindValue(asked)) => read_values(cx, body, asked),
+        (kind::VALUES, Request::FindValue(request)) => read_values(cx, body, request),
         (kind::STORED, Request::Store { entries }) => read_stored(cx, body, entries.len()),
         (kind::STORED, Request::Offer { entries }) => read_stored(cx, body, entries.len()),
         (kind::COMPARED, Request::Compare { parts }) => {
@@ -241,20 +241,20 @@ fn read_stored<A: EncodeAddress>(
 fn read_values<A: EncodeAddress>(
     cx: &mut Context<'_>,
     body: &mut BodyReader<'_>,
-    asked: &FindValue,
+    request: &FindValue,
 ) -> Result<Response<A>, DecodeError> {
-    let max = match asked.kind {
+    let max = match request.kind {
         Kind::Provider => MAX_RECORDS,
         Kind::Immutable | Kind::Mutable => 1,
     };
     let count = body.count("records", max, 1 + SMALLEST_RECORD)?;
     let mut last = None;
-    let found = body.elements(count, |body| match (body.value::<u8>()?, asked.want) {
+    let found = body.elements(count, |body| match (body.value::<u8>()?, request.want) {
         (FOUND_RECORD, Want::Record) => {
             let record = cx.read_record(body)?.map_err(DecodeError::Record)?;
-            check_asked(&record, asked)?;
+            check_requested(&record, request)?;
             if record.kind() == Kind::Provider {
-                let position = asked.page_position(record.slot().provider);
+                let position = request.page_position(record.slot().provider);
                 if last.replace(position).is_some_and(|last| position <= last) {
                     return Err(DecodeError::WrongPage);
                 }
@@ -263,7 +263,7 @@ fn read_values<A: EncodeAddress>(
         }
         (FOUND_DIGEST, Want::Digest) => {
             let (seq, digest) = body.value()?;
-            if seq < asked.min_seq && asked.kind == Kind::Mutable {
+            if seq < request.min_seq && request.kind == Kind::Mutable {
                 return Err(DecodeError::OldVersion);
             }
             Ok(Found::Digest { seq, digest })
@@ -274,7 +274,7 @@ fn read_values<A: EncodeAddress>(
     let next = body.value::<Option<[u8; ID_BYTES]>>()?.map(NodeId::from_bytes);
     // The next page must not pass the point at which paging began.
     if let Some(next) = next
-        && (asked.after == Some(next) || last.is_some_and(|last| asked.page_position(next) < last))
+        && (request.after == Some(next) || last.is_some_and(|last| request.page_position(next) < last))
     {
         return Err(DecodeError::WrongPage);
     }
@@ -283,14 +283,14 @@ fn read_values<A: EncodeAddress>(
 }
 
 /// Checks that a valid record is the requested one.
-fn check_asked(record: &Record, asked: &FindValue) -> Result<(), DecodeError> {
-    if record.kind() != asked.kind {
+fn check_requested(record: &Record, request: &FindValue) -> Result<(), DecodeError> {
+    if record.kind() != request.kind {
         return Err(DecodeError::WrongRecordKind);
     }
-    if record.key() != asked.key {
+    if record.key() != request.key {
         return Err(DecodeError::Record(RecordError::WrongKey));
     }
-    if record.kind() == Kind::Mutable && record.seq() < asked.min_seq {
+    if record.kind() == Kind::Mutable && record.seq() < request.min_seq {
         return Err(DecodeError::OldVersion);
     }
     Ok(())

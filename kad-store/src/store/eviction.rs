@@ -9,7 +9,7 @@ use kad_core::{Kind, NodeId, Prefix, Slot, Source, Verdict};
 
 use super::Store;
 use super::providers::{Provider, next_evicted};
-use crate::tables::Held;
+use crate::tables::SlotContent;
 use crate::{Entry, Put, Scan, StoreError, Usage};
 
 /// The most records evicted by one put: enough for a value of the largest size among records of 100 bytes.
@@ -17,10 +17,10 @@ pub const MAX_EVICTED: usize = 1024;
 
 /// The most records examined for each eviction: four times the providers of a key. Only keys made by an attacker have
 /// more records with the same first 64 bits.
-pub const MAX_LOOKED: usize = 1024;
+pub const MAX_EXAMINED: usize = 1024;
 
 /// The most records examined by one put, which takes about 10 ms in a file.
-pub const MAX_LOOKED_IN_ALL: usize = 16 * MAX_LOOKED;
+pub const MAX_EXAMINED_PER_PUT: usize = 16 * MAX_EXAMINED;
 
 /// Records to evict.
 type Victims = Vec<(Slot, Entry)>;
@@ -45,15 +45,15 @@ impl Store {
     pub(super) fn victims_for(
         &mut self,
         put: &Put<'_>,
-        held: Option<&Held>,
+        old: Option<&SlotContent>,
         own: bool,
     ) -> Result<Victims, Refusal> {
         let (slot, bytes) = (put.record.slot(), put.record.as_bytes().len() as u64);
         // A record that replaces one under the same limits adds only the difference in size.
-        let replaced = held.filter(|held| held.entry.own.is_some() == own);
+        let replaced = old.filter(|old| old.entry.own.is_some() == own);
         let more = Usage {
             records: replaced.is_none().into(),
-            bytes: bytes.saturating_sub(replaced.map_or(0, |held| held.entry.length)),
+            bytes: bytes.saturating_sub(replaced.map_or(0, |old| old.entry.length)),
         };
         if own {
             let (max_records, max_bytes) = (self.limits.max_own_records, self.limits.max_own_bytes);
@@ -61,12 +61,12 @@ impl Store {
             return fits.then(Vec::new).ok_or(Refusal::OwnLimit);
         }
         let mut victims = Vec::new();
-        if held.is_none() && slot.kind == Kind::Provider {
+        if old.is_none() && slot.kind == Kind::Provider {
             victims.extend(self.provider_to_evict(put)?);
         }
-        let source = self.sender(put, held);
-        let is_moved = held.is_some_and(|held| held.entry.source != source);
-        if !is_moved && !self.may_send(source, more, &victims) {
+        let source = self.source_for(put, old);
+        let is_moved = old.is_some_and(|old| old.entry.source != source);
+        if !is_moved && !self.is_within_quota(source, more, &victims) {
             return Err(Refusal::SenderLimit);
         }
         let found = self.find_victims(&slot, source, more, &mut victims);
@@ -91,11 +91,11 @@ impl Store {
 
     /// The sender that a record of another node counts for: its author if that sent it, otherwise the first sender of
     /// these bytes. If the limits of a new sender do not allow it, the previous one keeps it.
-    pub(super) fn sender(&self, put: &Put<'_>, held: Option<&Held>) -> Source {
-        let Some(held) = held.filter(|held| held.entry.own.is_none()) else {
+    pub(super) fn source_for(&self, put: &Put<'_>, old: Option<&SlotContent>) -> Source {
+        let Some(old) = old.filter(|old| old.entry.own.is_none()) else {
             return put.source;
         };
-        let bytes = held.raw.as_ref().map(kad_core::RawRecord::as_bytes);
+        let bytes = old.raw.as_ref().map(kad_core::RawRecord::as_bytes);
         let is_same = bytes.is_some_and(|bytes| bytes == put.record.as_bytes());
         let more = Usage {
             records: 1,
@@ -103,14 +103,17 @@ impl Store {
         };
         let author = put.record.author().map(|author| NodeId::from_public_key(&author));
         let is_by_author = author.is_some() && author == put.sender;
-        match (is_same && !is_by_author) || put.source.is_unknown() || !self.may_send(put.source, more, &[]) {
-            true => held.entry.source,
+        match (is_same && !is_by_author)
+            || put.source.is_unknown()
+            || !self.is_within_quota(put.source, more, &[])
+        {
+            true => old.entry.source,
             false => put.source,
         }
     }
 
     /// Whether the limits of a sender allow more records after these victims are evicted.
-    fn may_send(&self, source: Source, more: Usage, victims: &[(Slot, Entry)]) -> bool {
+    fn is_within_quota(&self, source: Source, more: Usage, victims: &[(Slot, Entry)]) -> bool {
         let victims = victims.iter().filter(|(_, entry)| entry.source == source);
         let usage = victims.fold(self.totals.of(source), |usage, (_, victim)| Usage {
             records: usage.records.saturating_sub(1),
@@ -137,7 +140,7 @@ impl Store {
         for (victim, entry) in victims.iter() {
             self.totals.replace(victim.key, Some(*entry), None);
         }
-        let mut budget = MAX_LOOKED_IN_ALL;
+        let mut budget = MAX_EXAMINED_PER_PUT;
         for _ in 0..=MAX_EVICTED {
             let usage = self.totals.others();
             if fits(usage, more, max_records, max_bytes) {
@@ -167,7 +170,9 @@ impl Store {
         is_free: impl Fn(&Slot) -> bool,
     ) -> Result<(Slot, Entry), Refusal> {
         let entries = self.entries(Scan::keys(prefix.first(), prefix.last(), 1));
-        let entries: Vec<_> = entries.take(MAX_LOOKED.min(*budget)).collect::<Result<_, _>>()?;
+        let entries: Vec<_> = entries
+            .take(MAX_EXAMINED.min(*budget))
+            .collect::<Result<_, _>>()?;
         *budget -= entries.len();
         let has_removed = entries.iter().any(|(_, entry)| entry.is_none());
         let free = of_other_nodes(entries).filter(|(slot, _)| is_free(slot));

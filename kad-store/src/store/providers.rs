@@ -24,9 +24,9 @@ pub(super) struct Provider {
 pub(super) fn next_evicted(
     key: Key,
     new: Provider,
-    held: impl Iterator<Item = Provider> + Clone,
+    stored: impl Iterator<Item = Provider> + Clone,
 ) -> Option<usize> {
-    let all = std::iter::once(new).chain(held).enumerate();
+    let all = std::iter::once(new).chain(stored).enumerate();
     let any_has_withdrawn = all.clone().any(|(_, provider)| provider.has_withdrawn);
     let all = all.filter(|(_, provider)| provider.has_withdrawn == any_has_withdrawn);
     let all = all.map(|(n, provider)| (n, provider.source, provider.id.distance(key)));

@@ -10,7 +10,7 @@ use crate::{Entry, Usage};
 /// The totals of a store. They take about 30 bytes of memory for each record of other nodes, and 250 for each sender.
 #[derive(Debug, Default)]
 pub(super) struct Totals {
-    around: NodeId,
+    local_id: NodeId,
     own: Usage,
     /// Records of other nodes.
     records: Shares,
@@ -24,7 +24,7 @@ impl Totals {
     /// The totals of an empty store. `around` is [`Limits::around`](crate::Limits::around).
     pub(super) fn new(around: Option<NodeId>) -> Self {
         Self {
-            around: around.unwrap_or_default(),
+            local_id: around.unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -104,17 +104,17 @@ impl Totals {
             records => (&mut self.records, records),
         };
         shares.add(source, more);
-        let victim = shares.gives_way_to(source);
+        let victim = shares.victim_for(source);
         shares.take(source, more);
         let (victim, has_larger_share) = victim?;
         let mut distances = self.distances.range((victim, 0)..=(victim, u64::MAX));
         let (&(_, farthest), _) = distances.next_back()?;
-        let prefix = Prefix::new(self.around.to_limbs()[0] ^ farthest, MAX_PREFIX_BITS);
+        let prefix = Prefix::new(self.local_id.to_limbs()[0] ^ farthest, MAX_PREFIX_BITS);
         (has_larger_share || farthest > self.distance(key)).then_some((victim, prefix))
     }
 
     /// The first 64 bits of the distance of a key.
     const fn distance(&self, key: Key) -> u64 {
-        self.around.to_limbs()[0] ^ key.to_limbs()[0]
+        self.local_id.to_limbs()[0] ^ key.to_limbs()[0]
     }
 }

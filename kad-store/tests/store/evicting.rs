@@ -2,7 +2,7 @@
 
 use kad_core::{Kind, Source, Verdict};
 
-use super::quotas::{ALICE, BOB, around_zero, from, lying_at, numbers, of_our_own};
+use super::quotas::{ALICE, BOB, around_zero, from, numbers, own_put, provider_at};
 use super::samples::{Samples, key};
 use super::{Limits, Open, Scan, Tested, rule, same, unlimited};
 
@@ -13,12 +13,12 @@ pub(super) fn farthest(samples: &Samples, open: Open<'_>) {
     }));
     let far = 1 << 63;
     for number in [far, 5, 9] {
-        store.keep(&lying_at(samples, key(number)));
+        store.keep(&provider_at(samples, key(number)));
     }
     store.flush();
-    store.keep(&lying_at(samples, key(7)));
+    store.keep(&provider_at(samples, key(7)));
     same(
-        &store.put(&lying_at(samples, key(far + 1))),
+        &store.put(&provider_at(samples, key(far + 1))),
         &Verdict::Full,
         "what is farther than everything is refused by a full store",
     );
@@ -28,7 +28,7 @@ pub(super) fn farthest(samples: &Samples, open: Open<'_>) {
         (1, [1, 5, 6, 7]),
         (2, [1, 2, 5, 6]),
     ] {
-        store.keep(&lying_at(samples, key(newcomer)));
+        store.keep(&provider_at(samples, key(newcomer)));
         if newcomer != 6 {
             store.flush();
             same(
@@ -54,7 +54,7 @@ pub(super) fn ends_first(samples: &Samples, open: Open<'_>) {
     for (number, issued) in [(2, 8), (3, 6), (4, 7)] {
         store.keep(&ends(number, issued));
     }
-    store.keep(&lying_at(samples, key(1)));
+    store.keep(&provider_at(samples, key(1)));
     store.flush();
     rule(
         store.get(&ends(3, 6).slot()).is_none(),
@@ -67,7 +67,7 @@ pub(super) fn ends_first(samples: &Samples, open: Open<'_>) {
 }
 
 pub(super) fn bytes(samples: &Samples, open: Open<'_>) {
-    let small = |number| lying_at(samples, key(number));
+    let small = |number| provider_at(samples, key(number));
     let large = |number, size: usize| samples.provider(2, key(number), 0, Some(&vec![0; size]));
     let size = small(10).as_bytes().len();
     let payload = b"here".len();
@@ -117,19 +117,19 @@ pub(super) fn own_stay(samples: &Samples, open: Open<'_>) {
         max_records: 2,
         ..around_zero()
     }));
-    let far = |number: u64| lying_at(samples, key(1000 + number));
+    let far = |number: u64| provider_at(samples, key(1000 + number));
     for number in 0..20 {
-        store.put_with(of_our_own(&far(number)));
+        store.put_with(own_put(&far(number)));
     }
-    store.keep(&lying_at(samples, key(900)));
+    store.keep(&provider_at(samples, key(900)));
     store.flush();
-    store.keep(&lying_at(samples, key(800)));
+    store.keep(&provider_at(samples, key(800)));
     same(
-        &store.put(&lying_at(samples, key(950))),
+        &store.put(&provider_at(samples, key(950))),
         &Verdict::Full,
         "own records are not given up",
     );
-    store.keep(&lying_at(samples, key(700)));
+    store.keep(&provider_at(samples, key(700)));
     store.flush();
     let left: Vec<u64> = [700, 800].into_iter().chain(1000..1020).collect();
     same(
@@ -144,7 +144,7 @@ pub(super) fn shares(samples: &Samples, open: Open<'_>) {
         max_records: 6,
         ..around_zero()
     }));
-    let mut put = |number, source| store.put_with(from(&lying_at(samples, key(number)), source));
+    let mut put = |number, source| store.put_with(from(&provider_at(samples, key(number)), source));
     for (number, source) in [
         (100, ALICE),
         (101, ALICE),
@@ -181,7 +181,7 @@ pub(super) fn shares(samples: &Samples, open: Open<'_>) {
     );
 }
 
-pub(super) fn fair_places(samples: &Samples, open: Open<'_>) {
+pub(super) fn fair_shares(samples: &Samples, open: Open<'_>) {
     let mut store = Tested(open(Limits {
         max_providers_per_key: 4,
         ..unlimited()
@@ -221,7 +221,7 @@ pub(super) fn fair_places(samples: &Samples, open: Open<'_>) {
         &right.to_vec(),
         "two senders have half of the places of a full key each, the nearest of each stay",
     );
-    store.put_with(of_our_own(&says(h)));
+    store.put_with(own_put(&says(h)));
     store.flush();
     rule(
         store.get(&says(h).slot()).is_some() && store.get(&says(e).slot()).is_some(),

@@ -97,7 +97,7 @@ rules! {
         a_full_store_evicts_enough_bytes_or_nothing: bytes,
         own_records_are_never_evicted: own_stay,
         a_sender_beyond_its_share_evicts_only_its_own_records: shares,
-        senders_share_a_full_key_evenly: fair_places,
+        senders_share_a_full_key_evenly: fair_shares,
     }
 }
 
@@ -211,9 +211,9 @@ impl Tested {
 /// All records of a scan, calling `between` after each page.
 #[track_caller]
 fn scan_pages(reader: &Reader, mut scan: Scan, mut between: impl FnMut(&Page)) -> Vec<StoredRecord> {
-    const MOST_PAGES: usize = 5000;
+    const MAX_PAGES: usize = 5000;
     let mut records = Vec::new();
-    for _ in 0..MOST_PAGES {
+    for _ in 0..MAX_PAGES {
         let page = reader.scan(&scan).expect("scan answered an error");
         rule(
             page.records.len() <= scan.limit.max(1),

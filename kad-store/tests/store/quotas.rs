@@ -17,7 +17,7 @@ pub(super) fn around_zero() -> Limits {
 }
 
 /// A provider record at the given key.
-pub(super) fn lying_at(samples: &Samples, key: Key) -> Record {
+pub(super) fn provider_at(samples: &Samples, key: Key) -> Record {
     samples.provider(1, key, 0, Some(b"here"))
 }
 
@@ -28,7 +28,7 @@ pub(super) const fn from(record: &Record, source: Source) -> Put<'_> {
     }
 }
 
-pub(super) const fn of_our_own(record: &Record) -> Put<'_> {
+pub(super) const fn own_put(record: &Record) -> Put<'_> {
     Put {
         own: Some(DAY),
         ..from(record, Source::UNKNOWN)
@@ -53,20 +53,20 @@ pub(super) fn own_apart(samples: &Samples, open: Open<'_>) {
         ..unlimited()
     }));
     store.keep(&samples.numbered(1));
-    store.put_with(of_our_own(&samples.numbered(2)));
+    store.put_with(own_put(&samples.numbered(2)));
     store.flush();
     same(
-        &store.put_with(of_our_own(&samples.numbered(3))),
+        &store.put_with(own_put(&samples.numbered(3))),
         &Verdict::Stored,
         "own records do not count against the limits of others",
     );
     same(
-        &store.put_with(of_our_own(&samples.numbered(4))),
+        &store.put_with(own_put(&samples.numbered(4))),
         &Verdict::Full,
         "own records have a limit",
     );
     same(
-        &store.put_with(of_our_own(&samples.numbered(1))),
+        &store.put_with(own_put(&samples.numbered(1))),
         &Verdict::Full,
         "a record of others does not become own beyond the limit of own ones",
     );
@@ -85,7 +85,7 @@ pub(super) fn own_apart(samples: &Samples, open: Open<'_>) {
         "own records make no room for others",
     );
     same(
-        &store.put_with(of_our_own(&samples.numbered(1))),
+        &store.put_with(own_put(&samples.numbered(1))),
         &Verdict::Unchanged,
         "a record of others becomes own within the limit of own ones",
     );
@@ -102,7 +102,7 @@ pub(super) fn own_bytes(samples: &Samples, open: Open<'_>) {
         ..unlimited()
     }));
     same(
-        &store.put_with(of_our_own(&samples.immutable(b"too large for an own one", END))),
+        &store.put_with(own_put(&samples.immutable(b"too large for an own one", END))),
         &Verdict::Full,
         "the bytes of own records have a limit",
     );
@@ -209,7 +209,7 @@ pub(super) fn senders(samples: &Samples, open: Open<'_>) {
         &Verdict::Stored,
         "a removal makes room for its sender",
     );
-    store.put_with(of_our_own(&samples.numbered(8)));
+    store.put_with(own_put(&samples.numbered(8)));
     same(
         &store.flushed(&samples.numbered(8)).source,
         &Source::UNKNOWN,
@@ -250,10 +250,10 @@ pub(super) fn eviction_stats(samples: &Samples, open: Open<'_>) {
         max_own_records: 0,
         ..around_zero()
     }));
-    let at = |number| lying_at(samples, key(number));
+    let at = |number| provider_at(samples, key(number));
     store.put_with(from(&at(20), ALICE));
     store.put_with(from(&at(19), ALICE));
-    store.put_with(of_our_own(&at(18)));
+    store.put_with(own_put(&at(18)));
     let mut rivals = [2, 3].map(|number| samples.provider(number, key(10), 0, Some(b"here")));
     rivals.sort_by_key(|rival| std::cmp::Reverse(rival.slot().provider.distance(key(10))));
     for rival in [&rivals[0], &rivals[1], &rivals[0]] {
@@ -287,27 +287,27 @@ pub(super) fn after_reopening(samples: &Samples, open: Open<'_>) {
         ..around_zero()
     };
     let mut store = Tested(open(limits));
-    store.put_with(of_our_own(&lying_at(samples, key(50))));
-    store.put_with(from(&lying_at(samples, key(40)), ALICE));
-    store.put_with(from(&lying_at(samples, key(30)), ALICE));
-    store.keep(&lying_at(samples, key(20)));
+    store.put_with(own_put(&provider_at(samples, key(50))));
+    store.put_with(from(&provider_at(samples, key(40)), ALICE));
+    store.put_with(from(&provider_at(samples, key(30)), ALICE));
+    store.keep(&provider_at(samples, key(20)));
     store.flush();
     // Not flushed, so it must leave no trace in what is counted.
-    store.put_with(from(&lying_at(samples, key(10)), BOB));
+    store.put_with(from(&provider_at(samples, key(10)), BOB));
     drop(store);
     let mut store = Tested(open(limits));
     same(
-        &store.put_with(of_our_own(&lying_at(samples, key(51)))),
+        &store.put_with(own_put(&provider_at(samples, key(51)))),
         &Verdict::Full,
         "own records are counted after opening",
     );
     same(
-        &store.put_with(from(&lying_at(samples, key(1)), ALICE)),
+        &store.put_with(from(&provider_at(samples, key(1)), ALICE)),
         &Verdict::Full,
         "senders are counted after opening",
     );
     same(
-        &store.put_with(from(&lying_at(samples, key(2)), BOB)),
+        &store.put_with(from(&provider_at(samples, key(2)), BOB)),
         &Verdict::Stored,
         "what is nearer is stored after opening",
     );

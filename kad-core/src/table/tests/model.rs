@@ -5,20 +5,20 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use super::{LOCAL, Street, at};
+use super::{LOCAL, TestAddress, at};
 use crate::Key;
 use crate::table::*;
 
 /// A naive table: a list for each bucket.
 #[derive(Default)]
 struct Model {
-    live: BTreeMap<u32, Vec<Held>>,
-    waiting: BTreeMap<u32, Vec<Held>>,
+    live: BTreeMap<u32, Vec<ModelEntry>>,
+    waiting: BTreeMap<u32, Vec<ModelEntry>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
-struct Held {
-    contact: Contact<Street>,
+struct ModelEntry {
+    contact: Contact<TestAddress>,
     seen: Instant,
     failures: u8,
     rtt: Option<u32>,
@@ -34,7 +34,7 @@ fn smoothed(old: Option<u32>, sample: Option<u32>) -> Option<u32> {
 }
 
 impl Model {
-    fn refusal(&self, config: &TableConfig, index: u32, contact: &Contact<Street>) -> bool {
+    fn refusal(&self, config: &TableConfig, index: u32, contact: &Contact<TestAddress>) -> bool {
         let Some(groups) = contact.address.groups() else {
             return false;
         };
@@ -70,17 +70,17 @@ impl Model {
     /// The contact evicted from a full bucket for a new neighbour.
     fn victim(&self, index: u32, neighbours: &[NodeId]) -> Option<usize> {
         let bucket = self.live.get(&index)?;
-        let others = (0..bucket.len()).filter(|&place| !neighbours.contains(&bucket[place].contact.id));
+        let others = (0..bucket.len()).filter(|&position| !neighbours.contains(&bucket[position].contact.id));
         // A failure counts more than any distance.
-        others.max_by_key(|&place| {
-            let held = &bucket[place];
+        others.max_by_key(|&position| {
+            let held = &bucket[position];
             (held.failures > 0, LOCAL.distance(held.contact.id.to_key()))
         })
     }
 
-    fn wait(&mut self, config: &TableConfig, index: u32, held: Held) {
+    fn wait(&mut self, config: &TableConfig, index: u32, held: ModelEntry) {
         let waiting = self.waiting.entry(index).or_default();
-        waiting.push(Held {
+        waiting.push(ModelEntry {
             protected: false,
             ..held
         });
@@ -110,7 +110,7 @@ impl Model {
         let spare = protected == 0 || protected > Self::floor(config, index);
         let bucket = &self.live[&index];
         let spare = spare && (protected > 0 || bucket.len() > Self::floor(config, index));
-        let open = |&place: &usize| spare || !bucket[place].protected && protected > 0;
+        let open = |&position: &usize| spare || !bucket[position].protected && protected > 0;
         (0..bucket.len()).filter(open).collect()
     }
 
@@ -126,43 +126,50 @@ impl Model {
     }
 
     fn in_region(&self, config: &TableConfig, index: u32, region: u64) -> usize {
-        let same = |held: &&Held| Self::region(config, index, held.contact.id) == region;
+        let same = |held: &&ModelEntry| Self::region(config, index, held.contact.id) == region;
         self.live[&index].iter().filter(same).count()
     }
 
     /// The contact of a full bucket that may be evicted for one from an empty region.
-    fn crowded(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
+    fn gap_victim(&self, config: &TableConfig, index: u32, id: NodeId) -> Option<usize> {
         if !config.spread || self.in_region(config, index, Self::region(config, index, id)) > 0 {
             return None;
         }
         let bucket = &self.live[&index];
-        let crowd = |place: usize| {
-            let region = Self::region(config, index, bucket[place].contact.id);
+        let crowd = |position: usize| {
+            let region = Self::region(config, index, bucket[position].contact.id);
             self.in_region(config, index, region)
         };
         let open = self.open(config, index).into_iter();
-        open.filter(|&place| crowd(place) > 1)
-            .max_by_key(|&place| (bucket[place].failures > 0, bucket[place].rtt, crowd(place), place))
+        open.filter(|&position| crowd(position) > 1)
+            .max_by_key(|&position| {
+                (
+                    bucket[position].failures > 0,
+                    bucket[position].rtt,
+                    crowd(position),
+                    position,
+                )
+            })
     }
 
     /// The slowest contact of a full bucket that may be replaced by a faster one.
-    fn slowest(&self, config: &TableConfig, index: u32, new: &Held) -> Option<usize> {
+    fn slowest(&self, config: &TableConfig, index: u32, new: &ModelEntry) -> Option<usize> {
         let (rtt, bucket) = (new.rtt?, &self.live[&index]);
-        let region = |held: &Held| Self::region(config, index, held.contact.id);
-        let alone = |held: &Held| {
+        let region = |held: &ModelEntry| Self::region(config, index, held.contact.id);
+        let alone = |held: &ModelEntry| {
             config.spread && region(held) != region(new) && self.in_region(config, index, region(held)) == 1
         };
         let open = self.open(config, index).into_iter();
-        let slower = open.filter(|&place| {
-            let held = &bucket[place];
+        let slower = open.filter(|&position| {
+            let held = &bucket[position];
             held.rtt.is_some_and(|other| 4 * rtt <= 3 * other) && !alone(held)
         });
-        slower.max_by_key(|&place| (bucket[place].rtt, place))
+        slower.max_by_key(|&position| (bucket[position].rtt, position))
     }
 
     /// Puts a contact into a bucket, replacing another one if necessary; `open` if that one is replaced for proximity
     /// or to fill a gap.
-    fn enter(&mut self, config: &TableConfig, index: u32, new: Held, out: Option<usize>, open: bool) {
+    fn enter(&mut self, config: &TableConfig, index: u32, new: ModelEntry, out: Option<usize>, open: bool) {
         if open && self.protected(index) == 0 {
             self.live
                 .entry(index)
@@ -171,19 +178,25 @@ impl Model {
                 .for_each(|held| held.protected = true);
         }
         let live = self.live.entry(index).or_default();
-        let out = out.map(|place| live.remove(place));
+        let out = out.map(|position| live.remove(position));
         let protected = self.protected(index);
         let protected = !open && protected > 0 && protected < Self::floor(config, index);
         self.live
             .entry(index)
             .or_default()
-            .push(Held { protected, ..new });
+            .push(ModelEntry { protected, ..new });
         if let Some(out) = out {
             self.wait(config, index, out);
         }
     }
 
-    fn answered(&mut self, config: &TableConfig, now: Instant, contact: &Contact<Street>, rtt: Option<u32>) {
+    fn answered(
+        &mut self,
+        config: &TableConfig,
+        now: Instant,
+        contact: &Contact<TestAddress>,
+        rtt: Option<u32>,
+    ) {
         let index = LOCAL.distance(contact.id.to_key()).leading_zeros();
         if index == ID_BITS {
             return;
@@ -191,21 +204,21 @@ impl Model {
         let refused = self.refusal(config, index, contact);
         let live = self.live.entry(index).or_default();
         let waiting = self.waiting.entry(index).or_default();
-        let of = |list: &[Held]| list.iter().position(|held| held.contact.id == contact.id);
+        let of = |list: &[ModelEntry]| list.iter().position(|held| held.contact.id == contact.id);
         let old = of(live)
-            .map(|place| live[place])
-            .or_else(|| of(waiting).map(|place| waiting[place]));
+            .map(|position| live[position])
+            .or_else(|| of(waiting).map(|position| waiting[position]));
         let same = old.filter(|old| old.contact.address == contact.address);
-        let new = Held {
+        let new = ModelEntry {
             contact: *contact,
             seen: now,
             failures: 0,
             rtt: smoothed(same.and_then(|old| old.rtt), rtt),
             protected: old.is_some_and(|old| old.protected),
         };
-        if let Some(place) = of(live) {
+        if let Some(position) = of(live) {
             if same.is_some() || !refused {
-                live.remove(place);
+                live.remove(position);
                 live.push(new);
             }
             return;
@@ -222,14 +235,14 @@ impl Model {
             let victim = self.victim(index, &neighbours);
             return self.enter(config, index, new, victim, false);
         }
-        let room = self.crowded(config, index, contact.id);
-        match room.or_else(|| self.slowest(config, index, &new)) {
+        let has_capacity = self.gap_victim(config, index, contact.id);
+        match has_capacity.or_else(|| self.slowest(config, index, &new)) {
             Some(out) => self.enter(config, index, new, Some(out), true),
             None => self.wait(config, index, new),
         }
     }
 
-    fn failed(&mut self, config: &TableConfig, contact: &Contact<Street>) {
+    fn failed(&mut self, config: &TableConfig, contact: &Contact<TestAddress>) {
         for held in self.waiting.values_mut() {
             held.retain(|held| held.contact != *contact);
         }
@@ -257,22 +270,22 @@ impl Model {
         if live.len() == before {
             return;
         }
-        let room = live.len() < config.bucket_size(index);
+        let has_capacity = live.len() < config.bucket_size(index);
         let waiting = self.waiting[&index].clone();
         let replacements: Vec<usize> = (0..waiting.len())
-            .filter(|&place| !self.refusal(config, index, &waiting[place].contact))
+            .filter(|&position| !self.refusal(config, index, &waiting[position].contact))
             .collect();
-        let distance = |place: &usize| LOCAL.distance(waiting[*place].contact.id.to_key());
+        let distance = |position: &usize| LOCAL.distance(waiting[*position].contact.id.to_key());
         let nearest = replacements
             .iter()
             .copied()
             .min_by_key(distance)
-            .filter(|&place| {
-                let id = waiting[place].contact.id;
+            .filter(|&position| {
+                let id = waiting[position].contact.id;
                 self.neighbours(config, id).contains(&id)
             });
-        if let Some(place) = nearest.or_else(|| replacements.last().copied().filter(|_| room)) {
-            let promoted = self.waiting.entry(index).or_default().remove(place);
+        if let Some(position) = nearest.or_else(|| replacements.last().copied().filter(|_| has_capacity)) {
+            let promoted = self.waiting.entry(index).or_default().remove(position);
             self.enter(config, index, promoted, None, false);
             let live = self.live.entry(index).or_default();
             live.sort_by_key(|held| held.seen);
@@ -281,22 +294,22 @@ impl Model {
 }
 
 /// Everything that must hold between two operations.
-fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseError> {
-    let held = |known: &TableEntry<Street>| Held {
+fn check(table: &RoutingTable<TestAddress>, model: &Model) -> Result<(), TestCaseError> {
+    let held = |known: &TableEntry<TestAddress>| ModelEntry {
         contact: known.contact,
         seen: known.last_seen,
         failures: known.failures(),
         rtt: known.rtt(),
         protected: known.is_protected(),
     };
-    for (real, naive) in [(&table.live, &model.live), (&table.waiting, &model.waiting)] {
-        let expected: Vec<Held> = naive.values().flatten().copied().collect();
+    for (real, naive) in [(&table.live, &model.live), (&table.replacements, &model.waiting)] {
+        let expected: Vec<ModelEntry> = naive.values().flatten().copied().collect();
         prop_assert_eq!(real.all().iter().map(held).collect::<Vec<_>>(), expected);
         for index in 0..ID_BITS {
             let bucket = real.bucket(index);
             prop_assert_eq!(real.exists(index), !bucket.is_empty());
             prop_assert!(bucket.is_sorted_by_key(|known| known.last_seen));
-            let fits = |known: &TableEntry<Street>| {
+            let fits = |known: &TableEntry<TestAddress>| {
                 LOCAL.distance(known.contact.id.to_key()).leading_zeros() == index
             };
             prop_assert!(bucket.iter().all(fits));
@@ -310,7 +323,7 @@ fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseErro
             index
         );
     }
-    for known in table.waiting.all() {
+    for known in table.replacements.all() {
         prop_assert!(table.get(known.contact.id).is_none(), "waits and is in the table");
     }
     Ok(())
@@ -318,12 +331,12 @@ fn check(table: &RoutingTable<Street>, model: &Model) -> Result<(), TestCaseErro
 
 #[derive(Debug, Clone)]
 pub(super) enum Action {
-    Answered(Contact<Street>, Option<u32>),
-    Failed(Contact<Street>),
+    Answered(Contact<TestAddress>, Option<u32>),
+    Failed(Contact<TestAddress>),
     Remove(NodeId),
 }
 
-fn contacts() -> impl Strategy<Value = Contact<Street>> {
+fn contacts() -> impl Strategy<Value = Contact<TestAddress>> {
     // Few ids and few addresses, so that they meet again and again; some outside of all groups.
     let id = (0..5u32, 0..8u64, 0..2u64).prop_map(|(bucket, high, low)| {
         let top = match bucket {
@@ -334,8 +347,8 @@ fn contacts() -> impl Strategy<Value = Contact<Street>> {
         NodeId::from_limbs([top, 0, 0, (high & 1) << 1 | low])
     });
     let street = prop_oneof![
-        Just(Street(1)),
-        (1..3u32, 0..3u32).prop_map(|(w, n)| Street(w << 24 | n << 16))
+        Just(TestAddress(1)),
+        (1..3u32, 0..3u32).prop_map(|(w, n)| TestAddress(w << 24 | n << 16))
     ];
     (id, street).prop_map(|(id, street)| Contact::new(id, street))
 }
@@ -423,7 +436,7 @@ proptest! {
         let all: Vec<NodeId> = ids.into_iter().map(NodeId::from_bytes).chain(near).collect();
         let mut table = RoutingTable::new(local, TableConfig::new(4, 0));
         for &id in &all {
-            let _ = table.answered(at(1), &Contact::new(id, Street(1)), None);
+            let _ = table.answered(at(1), &Contact::new(id, TestAddress(1)), None);
         }
         let mut targets = alloc::vec![Key::from_bytes(target), local.to_key()];
         targets.extend(all.iter().take(3).map(|id| id.to_key()));

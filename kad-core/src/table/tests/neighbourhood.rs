@@ -6,16 +6,16 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::model::{Action, actions, configs};
-use super::{LOCAL, Street, at, far, ids, placed, table_of};
+use super::{LOCAL, TestAddress, at, far, ids, in_group, table_of};
 use crate::table::*;
 
-fn near(out: NodeId) -> InsertResult<Street> {
+fn near(out: NodeId) -> InsertResult<TestAddress> {
     let reason = ReplaceReason::Closer;
     InsertResult::Replaced { out, reason }
 }
 
 /// A table with a full bucket 0 of these, seen in this order.
-fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingTable<Street> {
+fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingTable<TestAddress> {
     let mut table = table_of(K);
     table.config.neighbourhood = neighbourhood;
     for (seen, n) in contacts.into_iter().enumerate() {
@@ -28,7 +28,7 @@ fn full_of<const K: usize>(contacts: [u64; K], neighbourhood: usize) -> RoutingT
 }
 
 #[test]
-fn a_neighbour_enters_a_full_bucket_in_the_place_of_the_farthest_that_is_none() {
+fn a_neighbour_replaces_the_farthest_other_contact_of_a_full_bucket() {
     let mut table = full_of([5, 6, 7], 3);
     // A neighbour stays, even one that failed lately.
     assert_eq!(table.failed(Instant::ZERO, &far(5)), RemoveResult::Kept);
@@ -44,7 +44,7 @@ fn a_neighbour_enters_a_full_bucket_in_the_place_of_the_farthest_that_is_none() 
 }
 
 #[test]
-fn of_those_that_are_no_neighbours_one_that_failed_makes_room_first() {
+fn a_neighbour_replaces_a_failed_contact_first() {
     let mut table = full_of([5, 6, 7], 1);
     assert_eq!(table.failed(Instant::ZERO, &far(6)), RemoveResult::Kept);
     let out = far(6).id;
@@ -82,7 +82,7 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
     // Two nearer ones elsewhere, and two of the five are no longer neighbours. The bucket does not refill beyond its
     // size.
     for n in [1, 2] {
-        let near = Contact::new(NodeId::from_limbs([0, 0, 0, n]), Street(1));
+        let near = Contact::new(NodeId::from_limbs([0, 0, 0, n]), TestAddress(1));
         assert_eq!(table.answered(at(7), &near, None), InsertResult::Added);
     }
     assert_eq!(
@@ -96,9 +96,9 @@ fn a_bucket_of_neighbours_only_grows_to_their_number() {
 fn nearness_is_no_way_around_the_limits_of_groups() {
     let mut table = table_of(3);
     for n in [5, 6, 7] {
-        let _ = table.answered(at(n), &placed(n, 1, n as u32 / 2), None);
+        let _ = table.answered(at(n), &in_group(n, 1, n as u32 / 2), None);
     }
-    let third = placed(1, 1, 3);
+    let third = in_group(1, 1, 3);
     assert!(!table.wants(&third));
     let refused = InsertResult::Refused(RejectReason::Diversity);
     assert_eq!(table.answered(at(8), &third, None), refused);
@@ -118,7 +118,7 @@ fn among_those_that_wait_a_neighbour_comes_before_the_freshest() {
 }
 
 /// Contacts of the table that are nearer than this one.
-fn nearer(table: &RoutingTable<Street>, id: NodeId) -> usize {
+fn nearer(table: &RoutingTable<TestAddress>, id: NodeId) -> usize {
     let distance = |id: NodeId| LOCAL.distance(id.to_key());
     let nearer = table
         .contacts()
@@ -178,7 +178,7 @@ proptest! {
         let (mut table, mut rng) = (RoutingTable::new(LOCAL, config), crate::rng::Rng::new(seed));
         let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId::from_limbs([rng.next_u64(), 0, 0, 0])).collect();
         for &id in &ids {
-            let _ = table.answered(at(1), &Contact::new(id, Street(1)), None);
+            let _ = table.answered(at(1), &Contact::new(id, TestAddress(1)), None);
         }
         ids.sort_by_key(|id| LOCAL.distance(id.to_key()));
         ids.truncate(neighbourhood);

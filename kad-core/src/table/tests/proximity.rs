@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use super::{LOCAL, Street, at, far, placed};
+use super::{LOCAL, TestAddress, at, far, in_group};
 use crate::table::*;
 
 pub(super) const K: u64 = 4;
@@ -14,15 +14,15 @@ pub(super) fn ms(millis: u64) -> Option<Duration> {
 }
 
 /// The nth contact of a bucket.
-pub(super) fn of_bucket(bucket: u32, n: u64) -> Contact<Street> {
+pub(super) fn of_bucket(bucket: u32, n: u64) -> Contact<TestAddress> {
     Contact::new(
         NodeId::from_limbs([1 << (63 - bucket), 0, 0, n]),
-        Street(n as u32),
+        TestAddress(n as u32),
     )
 }
 
 /// A table whose buckets 0 to 3 are full; those of bucket 0 took 100 ms, 110 ms, 120 ms and 130 ms to answer.
-pub(super) fn settled() -> RoutingTable<Street> {
+pub(super) fn settled() -> RoutingTable<TestAddress> {
     let mut table = RoutingTable::new(LOCAL, TableConfig::new(K as usize, 0));
     for bucket in 0..4 {
         for n in 0..K {
@@ -33,22 +33,22 @@ pub(super) fn settled() -> RoutingTable<Street> {
     table
 }
 
-fn fast(out: NodeId) -> InsertResult<Street> {
+fn fast(out: NodeId) -> InsertResult<TestAddress> {
     let reason = ReplaceReason::Faster;
     InsertResult::Replaced { out, reason }
 }
 
-pub(super) fn waits(admission: &InsertResult<Street>) -> bool {
+pub(super) fn waits(admission: &InsertResult<TestAddress>) -> bool {
     matches!(admission, InsertResult::Waiting { .. })
 }
 
-pub(super) fn held(table: &RoutingTable<Street>, bucket: u32) -> Vec<u64> {
+pub(super) fn held(table: &RoutingTable<TestAddress>, bucket: u32) -> Vec<u64> {
     let contacts = table.live.bucket(bucket).iter();
     contacts.map(|known| known.contact.id.to_limbs()[3]).collect()
 }
 
 #[test]
-fn a_clearly_faster_contact_takes_the_place_of_the_slowest_which_waits() {
+fn a_clearly_faster_contact_replaces_the_slowest_which_becomes_a_replacement() {
     let mut table = settled();
     assert!(waits(&table.answered(at(10), &far(20), ms(98))));
     assert_eq!(table.answered(at(11), &far(21), ms(97)), fast(far(3).id));
@@ -73,7 +73,7 @@ fn an_unmeasured_contact_neither_replaces_nor_is_replaced() {
     }
     assert!(waits(&table.answered(at(10), &far(20), ms(1))));
     // A contact that has moved is measured again.
-    let moved = Contact::new(far(1).id, Street(77));
+    let moved = Contact::new(far(1).id, TestAddress(77));
     let _ = table.answered(at(11), &far(1), ms(500));
     let _ = table.answered(at(11), &moved, None);
     assert!(waits(&table.answered(at(12), &far(20), ms(1))));
@@ -98,7 +98,7 @@ fn buckets_in_and_near_the_neighbourhood_ignore_round_trip_times() {
 }
 
 #[test]
-fn half_of_a_bucket_keeps_its_places_however_fast_others_are() {
+fn half_of_a_bucket_is_protected_however_fast_others_are() {
     let mut table = settled();
     for n in 20..30 {
         let _ = table.answered(at(n), &far(n), ms(50 - n));
@@ -109,7 +109,7 @@ fn half_of_a_bucket_keeps_its_places_however_fast_others_are() {
 }
 
 #[test]
-fn a_share_of_none_and_one_that_rounds_to_none_take_no_place() {
+fn a_share_that_is_zero_or_rounds_to_zero_replaces_no_contact() {
     for share in [0, 24] {
         let mut table = settled();
         table.config.proximity_share = share;
@@ -138,7 +138,7 @@ fn a_replaced_contact_does_not_return_after_one_fast_response() {
 }
 
 #[test]
-fn a_fast_contact_that_leaves_makes_no_tenured_place_of_its_own() {
+fn a_fast_contact_that_leaves_and_returns_is_not_protected() {
     let mut table = settled();
     // One attacker node joins and leaves repeatedly; the waiting replacements also belong to the attacker.
     for n in 0..100 {
@@ -155,9 +155,9 @@ fn a_fast_contact_that_leaves_makes_no_tenured_place_of_its_own() {
 #[derive(Debug, Clone)]
 pub(super) enum Move {
     /// One of the attacker's nodes answers.
-    Answers(Contact<Street>, Option<u64>),
+    Answers(Contact<TestAddress>, Option<u64>),
     /// One of them is silent.
-    Fails(Contact<Street>),
+    Fails(Contact<TestAddress>),
     /// One of them announces that it must not be used for routing.
     Leaves(NodeId),
     /// One of the nodes that were there first answers as ever.
@@ -165,7 +165,7 @@ pub(super) enum Move {
 }
 
 pub(super) fn moves(
-    attacker: impl Strategy<Value = Contact<Street>> + Clone,
+    attacker: impl Strategy<Value = Contact<TestAddress>> + Clone,
 ) -> impl Strategy<Value = Vec<Move>> {
     let rtt = prop_oneof![1 => Just(None), 9 => (1..50_000u64).prop_map(Some)];
     let one = prop_oneof![
@@ -177,7 +177,7 @@ pub(super) fn moves(
     prop::collection::vec(one, 0..300)
 }
 
-pub(super) fn play(table: &mut RoutingTable<Street>, moves: Vec<Move>) {
+pub(super) fn play(table: &mut RoutingTable<TestAddress>, moves: Vec<Move>) {
     for (step, next) in moves.into_iter().enumerate() {
         let now = at(100 + step as u64);
         match next {
@@ -198,7 +198,7 @@ pub(super) fn play(table: &mut RoutingTable<Street>, moves: Vec<Move>) {
 }
 
 /// The original contacts of a bucket.
-pub(super) fn honest(table: &RoutingTable<Street>, bucket: u32) -> usize {
+pub(super) fn honest(table: &RoutingTable<TestAddress>, bucket: u32) -> usize {
     held(table, bucket).into_iter().filter(|&n| n < K).count()
 }
 
@@ -223,7 +223,7 @@ proptest! {
 
     #[test]
     fn an_attacker_with_few_groups_of_addresses_gets_what_groups_get(
-        moves in moves((100..160u64, 1..3u32, 0..3u32).prop_map(|(n, wide, narrow)| placed(n, wide, narrow))),
+        moves in moves((100..160u64, 1..3u32, 0..3u32).prop_map(|(n, wide, narrow)| in_group(n, wide, narrow))),
     ) {
         let mut table = settled();
         table.config.proximity_share = 100;

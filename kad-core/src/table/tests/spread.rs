@@ -3,23 +3,23 @@
 use proptest::prelude::*;
 
 use super::proximity::{K, honest, moves, ms, of_bucket, play, settled, waits};
-use super::{LOCAL, Street, at};
+use super::{LOCAL, TestAddress, at};
 use crate::table::*;
 
 /// The nth contact of a region of a bucket; buckets of 4 have four regions.
-fn from(region: u64, bucket: u32, n: u64) -> Contact<Street> {
+fn from(region: u64, bucket: u32, n: u64) -> Contact<TestAddress> {
     let [top, _, _, low] = of_bucket(bucket, n).id.to_limbs();
     let id = NodeId::from_limbs([top | region << (61 - bucket), 0, 0, low]);
-    Contact::new(id, Street(n as u32))
+    Contact::new(id, TestAddress(n as u32))
 }
 
-fn apart(out: &Contact<Street>) -> InsertResult<Street> {
+fn apart(out: &Contact<TestAddress>) -> InsertResult<TestAddress> {
     let (out, reason) = (out.id, ReplaceReason::FillsGap);
     InsertResult::Replaced { out, reason }
 }
 
 /// How many contacts each region of a bucket has.
-fn spread(table: &RoutingTable<Street>, bucket: u32) -> [usize; 4] {
+fn spread(table: &RoutingTable<TestAddress>, bucket: u32) -> [usize; 4] {
     let mut counts = [0; 4];
     for known in table.live.bucket(bucket) {
         counts[(known.contact.id.to_limbs()[0] << (bucket + 1) >> 62) as usize] += 1;
@@ -94,7 +94,7 @@ fn among_dense_regions_a_failed_contact_is_evicted_first_then_one_of_the_densest
     assert_eq!(table.failed(Instant::ZERO, &region(1, 5)), RemoveResult::Kept);
     assert_eq!(table.failed(Instant::ZERO, &region(2, 7)), RemoveResult::Kept);
     assert_eq!(table.answered(at(20), &region(3, 20), None), apart(&region(1, 5)));
-    let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), Street(1));
+    let odd = |n| Contact::new(NodeId::from_limbs([0b1001 << 60, 0, 0, n]), TestAddress(1));
     assert_eq!(table.answered(at(21), &odd(21), None), apart(&region(0, 3)));
     assert!(waits(&table.answered(at(22), &odd(22), None)));
 }
@@ -127,7 +127,7 @@ fn the_only_contact_of_a_region_is_not_replaced_by_a_faster_one() {
 }
 
 #[test]
-fn buckets_in_and_near_the_neighbourhood_need_not_spread() {
+fn buckets_in_and_near_the_neighbourhood_do_not_fill_gaps() {
     let mut table = settled();
     for bucket in [2, 3] {
         assert!(waits(&table.answered(at(10), &from(1, bucket, 10), None)));

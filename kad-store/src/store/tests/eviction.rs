@@ -11,7 +11,7 @@ const ALICE: Source = Source::new(1);
 const BOB: Source = Source::new(2);
 
 /// A provider record, which can be placed at any key.
-fn lying_at(key: Key) -> Record {
+fn provider_at(key: Key) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
     let announcement = Announcement {
@@ -62,7 +62,7 @@ fn bytes<'a>(records: impl IntoIterator<Item = &'a (Record, Source)>) -> u64 {
 fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
     let node = NodeId::default();
     let held: Vec<_> = (0..1500)
-        .map(|nth| (lying_at(far_from(node, nth)), ALICE))
+        .map(|nth| (provider_at(far_from(node, nth)), ALICE))
         .collect();
     let limits = Limits {
         max_records: 300,
@@ -75,7 +75,7 @@ fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
     for slot in &slots[..1200] {
         assert!(store.remove(slot).unwrap());
     }
-    let newcomer = lying_at(node.to_key());
+    let newcomer = provider_at(node.to_key());
     assert!(matches!(
         store.put(from(&newcomer, BOB)),
         Err(StoreError::BatchFull)
@@ -90,7 +90,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let newcomer = record(1000, 60_000);
     let node = newcomer.key().to_node_id();
     let large = (0..10).map(|number| (record(number, 60_000), ALICE));
-    let small = (0..100).map(|nth| (lying_at(far_from(node, nth)), BOB));
+    let small = (0..100).map(|nth| (provider_at(far_from(node, nth)), BOB));
     let records: Vec<_> = large.chain(small).collect();
     let base = holding(&records);
     let room = bytes(&records);
@@ -216,7 +216,7 @@ fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     let mut send = |source: Source, distance: u64| {
         number += 1;
         let key = Key::from_limbs([distance + number, 0, 0, 0]);
-        store.put(from(&lying_at(key), source)).unwrap();
+        store.put(from(&provider_at(key), source)).unwrap();
     };
     for n in 0..600u16 {
         send(honest((n % 30) as u8), 1 << 60);
