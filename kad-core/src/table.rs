@@ -8,16 +8,16 @@
 //! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
 //! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
 //! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
-//! bucket lacks (`table/spread.rs`) and to faster ones (`table/proximity.rs`).
+//! bucket lacks (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
 
 mod buckets;
 mod closest;
 mod config;
 mod entry;
+mod gap_filling;
 mod neighbourhood;
 mod proximity;
 mod responsibility;
-mod spread;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;

@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use super::*;
 
+mod gap_filling;
 mod model;
 mod neighbourhood;
 mod proximity;
 mod responsibility;
-mod spread;
 
 /// An address whose groups are its upper bytes, or none if they are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
