@@ -162,9 +162,11 @@ fn tables(backend: &Tested) {
 }
 
 fn order(backend: &Tested) {
-    // Ascending: a prefix comes before longer keys, and bytes are unsigned.
-    let keys: [&[u8]; 8] = [b"\0", b"\0\0", b"\0\xff", b"A", b"a", b"a\0", b"\x7f", b"\x80\0"];
-    backend.insert(&[5, 2, 7, 0, 3, 6, 1, 4].map(|index| keys[index]));
+    // Ascending: a prefix comes before longer keys, case matters, and bytes are unsigned.
+    let keys: [&[u8]; 9] = [
+        b"\0", b"\0\0", b"\0\xff", b"A", b"B", b"a", b"a\0", b"\x7f", b"\x80\0",
+    ];
+    backend.insert(&[5, 2, 7, 0, 8, 3, 6, 1, 4].map(|index| keys[index]));
     check(backend.range(b"", b"\xff", 100), keys, "keys ascend byte by byte");
 }
 
