@@ -32,9 +32,9 @@ pub struct RoutingTable<A> {
     local: NodeId,
     config: TableConfig,
     /// The contacts.
-    live: Buckets<TableEntry<A>>,
+    live: Buckets<A>,
     /// The replacement caches: contacts that answered when their bucket was full, least recently seen first.
-    replacements: Buckets<TableEntry<A>>,
+    replacements: Buckets<A>,
 }
 
 /// The effect of a response on the table.
@@ -132,8 +132,7 @@ impl<A: Address> RoutingTable<A> {
     /// The contact with this id.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<Entry<'_, A>> {
-        let mut bucket = self.live.bucket(self.index(id)?).iter();
-        bucket.find(|entry| entry.contact.id == id).map(TableEntry::entry)
+        self.live.get(self.index(id)?, id).map(TableEntry::entry)
     }
 
     /// All contacts, from the far half of the space to the near ones.
@@ -176,12 +175,11 @@ impl<A: Address> RoutingTable<A> {
         if let Some(entry) = self.get(contact.id) {
             return entry.contact.address != contact.address && self.reject_reason(index, contact).is_none();
         }
-        let cache = self.replacements.bucket(index);
+        let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
         let fits = self.has_room(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
-            || (cache.len() < self.config.replacements
-                && !cache.iter().any(|entry| entry.contact.id == contact.id));
+            || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
         fits && self.reject_reason(index, contact).is_none()
     }
 
@@ -192,12 +190,12 @@ impl<A: Address> RoutingTable<A> {
             return InsertResult::Refused(RejectReason::Own);
         };
         let bucket = self.live.bucket(index);
-        let position = bucket.iter().position(|entry| entry.contact.id == contact.id);
+        let position = self.live.position(index, contact.id);
         // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
         if position.is_none_or(|position| bucket[position].contact.address != contact.address)
-            && let Some(reject_reason) = self.reject_reason(index, contact)
+            && let Some(reason) = self.reject_reason(index, contact)
         {
-            return InsertResult::Refused(reject_reason);
+            return InsertResult::Refused(reason);
         }
         if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
@@ -205,10 +203,7 @@ impl<A: Address> RoutingTable<A> {
             bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
-        let entry = match self
-            .replacements
-            .take_where(index, |entry| entry.contact.id == contact.id)
-        {
+        let entry = match self.replacements.remove(index, contact.id) {
             Some(mut entry) => {
                 entry.answered(now, contact, rtt);
                 entry
@@ -248,8 +243,13 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.replacements
-            .take_where(index, |entry| entry.contact == *contact);
+        if self
+            .replacements
+            .get(index, id)
+            .is_some_and(|entry| entry.contact == *contact)
+        {
+            self.replacements.remove(index, id);
+        }
         let mut bucket = self.live.bucket_mut(index).iter_mut();
         let Some(entry) = bucket.find(|entry| entry.contact == *contact) else {
             return RemoveResult::Unknown;
@@ -268,22 +268,17 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.replacements
-            .take_where(index, |entry| entry.contact.id == id);
-        let left = self.live.take_where(index, |entry| entry.contact.id == id);
-        if left.is_none() {
+        self.replacements.remove(index, id);
+        if self.live.remove(index, id).is_none() {
             return RemoveResult::Unknown;
         }
         let best = self.best_replacement(index, fresh).map(|best| best.contact.id);
-        let Some(mut entry) = best.and_then(|id| {
-            self.replacements
-                .take_where(index, |entry| entry.contact.id == id)
-        }) else {
+        let Some(mut entry) = best.and_then(|id| self.replacements.remove(index, id)) else {
             return RemoveResult::Removed { promoted: None };
         };
         let promoted = Some(entry.contact.clone());
         entry.set_protected(self.protects_newcomers(index));
-        self.live.insert_by_key(index, entry, |entry| entry.last_seen);
+        self.live.insert_sorted(index, entry);
         RemoveResult::Removed { promoted }
     }
 
@@ -345,10 +340,10 @@ impl<A: Address> RoutingTable<A> {
         if self.config.replacements == 0 || self.replacements.is_full() {
             return;
         }
-        self.replacements
-            .insert_by_key(index, entry, |entry| entry.last_seen);
-        if self.replacements.bucket(index).len() > self.config.replacements {
-            self.replacements.take_where(index, |_| true);
+        self.replacements.insert_sorted(index, entry);
+        let cache = self.replacements.bucket(index);
+        if cache.len() > self.config.replacements {
+            self.replacements.remove(index, cache[0].contact.id);
         }
     }
 

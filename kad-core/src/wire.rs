@@ -206,10 +206,4 @@ impl Codec {
         }
         Ok(response)
     }
-
-    fn count_dropped(&self, contacts: usize) {
-        if contacts > 0 {
-            self.dropped.fetch_add(contacts, Ordering::Relaxed);
-        }
-    }
 }

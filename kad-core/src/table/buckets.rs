@@ -1,20 +1,21 @@
-//! Many small lists in one array.
+//! The entries of all buckets in one array.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::ID_BITS;
+use super::entry::TableEntry;
+use crate::{ID_BITS, NodeId};
 
 /// The non-empty buckets among 0 to 255, one after another in one array.
 ///
 /// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`. An empty bucket
 /// takes no memory, and the arrays grow by [`GROWTH_STEP`] items instead of doubling.
 #[derive(Debug, Clone)]
-pub(super) struct Buckets<T> {
+pub(super) struct Buckets<A> {
     exists: [u64; 4],
     /// Where each existing bucket ends, in the order of their indexes.
     ends: Vec<u16>,
-    items: Vec<T>,
+    items: Vec<TableEntry<A>>,
 }
 
 /// Items by which a full array grows.
@@ -24,7 +25,7 @@ const GROWTH_STEP: usize = 8;
 /// 1/200 of that with buckets of 20.
 pub(super) const MAX_ITEMS: usize = 65_535;
 
-impl<T> Buckets<T> {
+impl<A> Buckets<A> {
     pub(super) const fn new() -> Self {
         Self {
             exists: [0; 4],
@@ -43,7 +44,7 @@ impl<T> Buckets<T> {
     }
 
     /// The items of all buckets.
-    pub(super) fn all(&self) -> &[T] {
+    pub(super) fn all(&self) -> &[TableEntry<A>] {
         &self.items
     }
 
@@ -61,11 +62,11 @@ impl<T> Buckets<T> {
         Some(64 * word as u32 + 63 - self.exists[word].leading_zeros())
     }
 
-    pub(super) fn bucket(&self, index: u32) -> &[T] {
+    pub(super) fn bucket(&self, index: u32) -> &[TableEntry<A>] {
         &self.items[self.range(index)]
     }
 
-    pub(super) fn bucket_mut(&mut self, index: u32) -> &mut [T] {
+    pub(super) fn bucket_mut(&mut self, index: u32) -> &mut [TableEntry<A>] {
         let range = self.range(index);
         &mut self.items[range]
     }
@@ -82,25 +83,30 @@ impl<T> Buckets<T> {
         }
     }
 
-    pub(super) fn push(&mut self, index: u32, item: T) {
+    pub(super) fn push(&mut self, index: u32, item: TableEntry<A>) {
         self.insert_at(index, self.range(index).end, item);
     }
 
-    /// Inserts into a bucket that is sorted by `key`, after the items with the same key.
-    pub(super) fn insert_by_key<K: Ord>(&mut self, index: u32, item: T, key: impl Fn(&T) -> K) {
+    /// Inserts an entry after those that were seen no later.
+    pub(super) fn insert_sorted(&mut self, index: u32, item: TableEntry<A>) {
         let before = self
             .bucket(index)
-            .partition_point(|other| key(other) <= key(&item));
+            .partition_point(|other| other.last_seen <= item.last_seen);
         self.insert_at(index, self.range(index).start + before, item);
     }
 
-    /// Removes the first item for which `is` holds.
-    pub(super) fn take_where(&mut self, index: u32, is: impl FnMut(&T) -> bool) -> Option<T> {
-        let position = self.bucket(index).iter().position(is)?;
-        let (rank, item) = (
-            self.rank(index),
-            self.items.remove(self.range(index).start + position),
-        );
+    /// The position of a contact in its bucket.
+    pub(super) fn position(&self, index: u32, id: NodeId) -> Option<usize> {
+        self.bucket(index).iter().position(|item| item.contact.id == id)
+    }
+
+    pub(super) fn get(&self, index: u32, id: NodeId) -> Option<&TableEntry<A>> {
+        self.bucket(index).iter().find(|item| item.contact.id == id)
+    }
+
+    pub(super) fn remove(&mut self, index: u32, id: NodeId) -> Option<TableEntry<A>> {
+        let (rank, position) = (self.rank(index), self.position(index, id)?);
+        let item = self.items.remove(self.range(index).start + position);
         self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
         if self.range(index).is_empty() {
             self.ends.remove(rank);
@@ -109,7 +115,7 @@ impl<T> Buckets<T> {
         Some(item)
     }
 
-    fn insert_at(&mut self, index: u32, position: usize, item: T) {
+    fn insert_at(&mut self, index: u32, position: usize, item: TableEntry<A>) {
         assert!(index < ID_BITS, "callers pass the bucket of another id");
         let rank = self.rank(index);
         if !self.exists(index) {

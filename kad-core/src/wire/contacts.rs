@@ -5,6 +5,7 @@
 //! ```
 
 use alloc::vec::Vec;
+use core::sync::atomic::Ordering;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, address};
@@ -55,7 +56,9 @@ pub(super) fn read<A: EncodeAddress>(
     for _ in 0..count {
         contacts.extend(read_contact(body, codec.scope)?);
     }
-    codec.count_dropped(count - contacts.len());
+    if contacts.len() < count {
+        codec.dropped.fetch_add(count - contacts.len(), Ordering::Relaxed);
+    }
     Ok(contacts)
 }
 
