@@ -19,8 +19,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use ::redb::{
-    Builder, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, StorageError, TableDefinition,
-    TableError, WriteTransaction,
+    AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable, ReadableDatabase,
+    StorageError, TableDefinition, TableError, WriteTransaction,
 };
 use bytes::Bytes;
 
@@ -147,7 +147,7 @@ impl RedbBackend {
     fn read<T>(
         &self,
         table: Table,
-        work: impl Fn(&ReadOnlyTable<&[u8], &[u8]>) -> Result<T, StoreError>,
+        work: impl Fn(&ReadOnlyTable<&[u8], &[u8]>) -> Result<T, RedbError>,
     ) -> Result<T, StoreError> {
         let read = || {
             let committed = self
@@ -155,7 +155,7 @@ impl RedbBackend {
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
-            work(&committed.ok_or(StoreError::Closed)?[table as usize])
+            work(&committed.ok_or(StoreError::Closed)?[table as usize]).map_err(store_error)
         };
         match self.attempt(read) {
             // Another call failed, or opened the file again meanwhile.
@@ -168,23 +168,16 @@ impl RedbBackend {
 impl Backend for RedbBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         self.read(table, |table| {
-            let values = keys.iter().map(|key| {
-                let value = table.get(key).map_err(store_error)?;
-                Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
-            });
+            let values = keys.iter().map(|key| Ok(table.get(key)?.map(to_bytes)));
             values.collect()
         })
     }
 
     fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         self.read(table, |table| {
-            let pairs = table.range::<&[u8]>(range.clone()).map_err(store_error)?;
-            let pairs = pairs.take(limit).map(|pair| {
-                let (key, value) = pair.map_err(store_error)?;
-                let [key, value] = [key.value(), value.value()].map(Bytes::copy_from_slice);
-                Ok((key, value))
-            });
-            pairs.collect()
+            let pairs = table.range::<&[u8]>(range.clone())?.take(limit);
+            let pairs = pairs.map(|pair| pair.map(|(key, value)| (to_bytes(key), to_bytes(value))));
+            Ok(pairs.collect::<Result<_, _>>()?)
         })
     }
 
@@ -192,18 +185,7 @@ impl Backend for RedbBackend {
         self.attempt(|| {
             let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
             let database = database.as_ref().ok_or(StoreError::Closed)?;
-            let transaction = begin(database)?;
-            for table in Table::ALL {
-                let mut rows = transaction.open_table(definition(table)).map_err(store_error)?;
-                for change in changes.iter().filter(|change| change.table == table) {
-                    let key = &change.key[..];
-                    match &change.value {
-                        Some(value) => rows.insert(key, &value[..]).map_err(store_error)?,
-                        None => rows.remove(key).map_err(store_error)?,
-                    };
-                }
-            }
-            transaction.commit().map_err(store_error)?;
+            write(database, changes).map_err(store_error)?;
             let committed = Some(tables_of(database)?);
             *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
             Ok(())
@@ -228,28 +210,46 @@ fn tables_of(database: &Database) -> Result<Arc<Tables>, StoreError> {
     Ok(Arc::new([entries?, bodies?, by_expiry?, by_due?]))
 }
 
-fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
-    let mut transaction = database.begin_write().map_err(store_error)?;
+fn to_bytes(guard: AccessGuard<'_, &'static [u8]>) -> Bytes {
+    Bytes::copy_from_slice(guard.value())
+}
+
+fn write(database: &Database, changes: &[Change]) -> Result<(), RedbError> {
+    let transaction = begin(database)?;
+    for table in Table::ALL {
+        let mut rows = transaction.open_table(definition(table))?;
+        for change in changes.iter().filter(|change| change.table == table) {
+            match &change.value {
+                Some(value) => rows.insert(&change.key[..], &value[..])?,
+                None => rows.remove(&change.key[..])?,
+            };
+        }
+    }
+    Ok(transaction.commit()?)
+}
+
+fn begin(database: &Database) -> Result<WriteTransaction, RedbError> {
+    let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     Ok(transaction)
 }
 
 /// Creates empty tables.
-fn initialise(database: &Database) -> Result<(), StoreError> {
+fn initialise(database: &Database) -> Result<(), RedbError> {
     let transaction = begin(database)?;
-    let mut metadata = transaction.open_table(METADATA).map_err(store_error)?;
-    metadata.insert("format", FORMAT).map_err(store_error)?;
+    let mut metadata = transaction.open_table(METADATA)?;
+    metadata.insert("format", FORMAT)?;
     drop(metadata);
     for table in Table::ALL {
-        transaction.open_table(definition(table)).map_err(store_error)?;
+        transaction.open_table(definition(table))?;
     }
-    transaction.commit().map_err(store_error)
+    Ok(transaction.commit()?)
 }
 
 /// Fails unless the database is a record store of this format.
 fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
     let path = path.to_owned();
-    match format_of(database)? {
+    match format_of(database).map_err(store_error)? {
         Some(FORMAT) => Ok(()),
         Some(found) => Err(StoreError::Format {
             path,
@@ -261,14 +261,11 @@ fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), Sto
 }
 
 /// The format version of a record store; `None` for another database.
-fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, StoreError> {
-    let transaction = database.begin_read().map_err(store_error)?;
+fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, RedbError> {
+    let transaction = database.begin_read()?;
     match transaction.open_table(METADATA) {
-        Ok(metadata) => Ok(metadata
-            .get("format")
-            .map_err(store_error)?
-            .map(|format| format.value())),
-        Err(TableError::Storage(error)) => Err(store_error(error)),
+        Ok(metadata) => Ok(metadata.get("format")?.map(|format| format.value())),
+        Err(TableError::Storage(error)) => Err(error.into()),
         Err(_) => Ok(None),
     }
 }
@@ -288,7 +285,7 @@ fn create(path: &Path) -> Result<(), StoreError> {
         .set_cache_size(1 << 20)
         .create(&unfinished)
         .map_err(|error| open_error(&unfinished, error))?;
-    initialise(&database)?;
+    initialise(&database).map_err(store_error)?;
     drop(database);
     // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard links.
     match std::fs::hard_link(&unfinished, path) {
@@ -341,12 +338,12 @@ fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, Sto
 }
 
 /// Converts an error of redb.
-fn store_error(error: impl Into<::redb::Error>) -> StoreError {
+fn store_error(error: impl Into<RedbError>) -> StoreError {
     match error.into() {
-        ::redb::Error::Io(error) => StoreError::Io(error),
-        error @ ::redb::Error::PreviousIo => StoreError::Io(io::Error::other(error.to_string())),
-        ::redb::Error::Corrupted(what) => StoreError::Corrupt { what },
-        ::redb::Error::DatabaseClosed => StoreError::Closed,
+        RedbError::Io(error) => StoreError::Io(error),
+        error @ RedbError::PreviousIo => StoreError::Io(io::Error::other(error.to_string())),
+        RedbError::Corrupted(what) => StoreError::Corrupt { what },
+        RedbError::DatabaseClosed => StoreError::Closed,
         other => StoreError::backend(other),
     }
 }
@@ -387,16 +384,13 @@ mod tests {
                 // Without a cache, every read reaches the disk.
                 let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
                 let database = database.map_err(store_error)?;
-                if format_of(&database)?.is_none() {
-                    initialise(&database)?;
+                if format_of(&database).map_err(store_error)?.is_none() {
+                    initialise(&database).map_err(store_error)?;
                 }
                 Ok(database)
             };
-            Store::open(
-                RedbBackend::with_opener(Box::new(open)).unwrap(),
-                Limits::default(),
-            )
-            .unwrap()
+            let backend = RedbBackend::with_opener(Box::new(open)).unwrap();
+            Store::open(backend, Limits::default()).unwrap()
         }
     }
 

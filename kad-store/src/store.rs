@@ -233,7 +233,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Removes a record if it is damaged, so that [`Reader::get`] fails with [`StoreError::Corrupt`]; returns whether
+    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with [`StoreError::Corrupt`]; returns whether
     /// it was. The next comparison with other nodes then restores it.
     ///
     /// # Errors
