@@ -3,8 +3,8 @@
 //! All hashes are BLAKE3 in `derive_key` mode with one context string for each purpose. So a value cannot have the hash
 //! of a mutable key, nor a chunk of a file that of an index.
 //!
-//! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and one by one, because all
-//! nodes must agree on what is valid, and batch verification does not ensure that.
+//! Signatures are Ed25519 over such a hash. They are verified strictly (no small-order keys) and one by one, because
+//! all nodes must agree on what is valid, and batch verification does not ensure that.
 
 use core::fmt;
 

@@ -424,8 +424,8 @@ impl<A: Address> Lookup<A> {
         Step::Ask(contact)
     }
 
-    /// Whether the parallelism allows a request to a candidate: alpha requests at once while responses bring progress, k
-    /// after alpha consecutive responses without progress, and [`LookupConfig::parallelism_near`] within the radius.
+    /// Whether the parallelism allows a request to a candidate: alpha requests at once while responses bring progress,
+    /// k after alpha consecutive responses without progress, and [`LookupConfig::parallelism_near`] within the radius.
     fn may_send_to(&self, candidate: &Candidate<A>) -> bool {
         let path = self.paths[usize::from(candidate.path)];
         let limit = match path.idle >= self.config.parallelism {
@@ -483,8 +483,8 @@ pub(crate) const A_FEW: usize = 4;
 /// The most disjoint paths: d = 8 is the largest number that S/Kademlia measured.
 pub const MAX_PATHS: usize = 8;
 
-/// Shortlist entries per result. With five, malicious peers that return made-up ids next to the target push honest candidates out:
-/// where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten
+/// Shortlist entries per result. With five, malicious peers that return made-up ids next to the target push honest
+/// candidates out: where they are 30 % of the nodes, 2.6 % of the lookups miss their target, and none with ten
 /// (`kad-sim run adversaries --small`).
 const SHORTLIST_PER_RESULT: usize = 10;
 

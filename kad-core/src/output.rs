@@ -173,8 +173,8 @@ pub enum Event<A> {
     ContactAdded(Contact<A>),
     /// A contact left the table.
     ContactRemoved(NodeId),
-    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the final result and the total
-    /// cost.
+    /// The requests that continued after [`Stored`](Self::Stored) have ended. The event carries the final result and
+    /// the total cost.
     Placed(Finished<outcome::Stored<A>>),
     /// The wall clock of this node differs from those of most contacts, so it or its peers may refuse valid records.
     /// Emitted once until [`ClockRight`](Self::ClockRight).

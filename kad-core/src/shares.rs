@@ -103,9 +103,9 @@ impl Shares {
     }
 }
 
-/// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such as
-/// its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank
-/// is evicted.
+/// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such
+/// as its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank is
+/// evicted.
 pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     // A list that is searched once needs no ranking.
     let mut shares = Shares::default();

@@ -245,8 +245,8 @@ pub struct Fingerprint {
 }
 
 impl Fingerprint {
-    /// The fingerprint of records in any order, each given by the first 64 bits of its key and its mark. It takes linear
-    /// time; an index that keeps the hashes of its nodes is faster.
+    /// The fingerprint of records in any order, each given by the first 64 bits of its key and its mark. It takes
+    /// linear time; an index that keeps the hashes of its nodes is faster.
     #[must_use]
     pub fn of(records: impl IntoIterator<Item = (u64, u128)>) -> Self {
         let positions = records.into_iter().map(|(key, mark)| Position::new(key, mark));
@@ -286,8 +286,8 @@ impl Fingerprint {
         Self { count, hash }
     }
 
-    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a 1 at the first bit in
-    /// which they differ.
+    /// The fingerprint of more than [`LEAF`] records, from those of the records with a 0 and with a 1 at the first bit
+    /// in which they differ.
     #[must_use]
     pub fn inner(zeros: Self, ones: Self) -> Self {
         let count = zeros.count.saturating_add(ones.count);

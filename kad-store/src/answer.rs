@@ -184,7 +184,8 @@ impl Verifier<'_> {
             ..Scan::keys(query.within.first(), query.within.last(), query.limit)
         };
         let mut due = Vec::new();
-        // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide others.
+        // Records that no longer verify stay due until they expire. Read further pages, so that they do not hide
+        // others.
         for _ in 0..MAX_DUE_PAGES {
             let page = self.reader.scan(&scan)?;
             self.report(&page.damaged);

@@ -44,9 +44,9 @@
 //! ```
 //!
 //! # Bounds
-//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit. [`MAX_BATCH_SLOTS`] and
-//! [`MAX_BATCH_BYTES`] bound the changes between two flushes, [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page of a
-//! scan, and `RedbConfig::cache_bytes` the page cache of redb.
+//! [`Limits`] bounds the records of a store, and [`Store::put`] says what happens at each limit. [`MAX_BATCH_SLOTS`]
+//! and [`MAX_BATCH_BYTES`] bound the changes between two flushes, [`MAX_PAGE_RECORDS`] and [`MAX_PAGE_BYTES`] the page
+//! of a scan, and `RedbConfig::cache_bytes` the page cache of redb.
 //!
 //! # Features
 //! `redb` (default): the embedded database, `RedbBackend`. `tokio`: `Blocking`, which runs an [`AsyncBackend`].

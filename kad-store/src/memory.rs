@@ -21,7 +21,8 @@ pub struct MemoryBackend(RwLock<[BTreeMap<Key, Bytes>; Table::ALL.len()]>);
 struct Key([u8; TIMED_KEY_BYTES], u8);
 
 impl Key {
-    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED_KEY_BYTES`] bytes.
+    /// The bound of a range may be longer than any stored key. It sorts directly after its first [`TIMED_KEY_BYTES`]
+    /// bytes.
     fn new(key: &[u8]) -> Self {
         let (mut bytes, length) = ([0; TIMED_KEY_BYTES], key.len().min(TIMED_KEY_BYTES));
         bytes[..length].copy_from_slice(&key[..length]);

@@ -54,9 +54,9 @@ pub struct StoredRecord {
 impl StoredRecord {
     /// The record with an expiry that is valid at `now`.
     ///
-    /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the past, as
-    /// own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it becomes
-    /// an hour from now, which lasts until the value is republished.
+    /// The bytes of immutable values have no dates, so the expiry is the one that this node recorded. It may be in the
+    /// past, as own values never expire, or further ahead than `max_lifetime` if the clock was wrong. In both cases it
+    /// becomes an hour from now, which lasts until the value is republished.
     #[must_use]
     pub fn dated(self, max_lifetime: Duration, now: UnixTime) -> RawRecord {
         let Self { slot, raw, own, .. } = self;

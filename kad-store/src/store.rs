@@ -233,8 +233,8 @@ impl Store {
         Ok(true)
     }
 
-    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with [`StoreError::Corrupt`]; returns whether
-    /// it was. The next comparison with other nodes then restores it.
+    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with [`StoreError::Corrupt`]; returns
+    /// whether it was. The next comparison with other nodes then restores it.
     ///
     /// # Errors
     /// As for [`put`](Self::put).

@@ -93,7 +93,8 @@ impl Tables {
         }
     }
 
-    /// The slots in the range of a scan, with their entries. `expected` is the number that the caller is likely to need.
+    /// The slots in the range of a scan, with their entries. `expected` is the number that the caller is likely to
+    /// need.
     pub(crate) fn entries_in(
         &self,
         scan: &Scan,

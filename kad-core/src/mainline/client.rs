@@ -135,8 +135,8 @@ enum Timer {
 
 impl Client {
     /// A client without contacts. It sends only to addresses in `scope`: [`Scope::Global`] for the public DHT, as
-    /// hosting providers treat packets to private addresses as port scans. `secret` must be random, as it makes responses hard
-    /// to forge.
+    /// hosting providers treat packets to private addresses as port scans. `secret` must be random, as it makes
+    /// responses hard to forge.
     #[must_use]
     pub fn new(scope: Scope, secret: [u8; 32], now: Now) -> Self {
         let mut config = Config::for_network(&Parameters {

@@ -16,11 +16,11 @@ pub struct TableConfig {
     /// Buckets grow up to this number.
     pub neighbourhood: usize,
     /// Percentage of a far bucket that is open to faster contacts and to those from regions without contacts: see
-    /// `table/proximity.rs` and `table/gap_filling.rs`. Default 50, so that an attacker with fast machines or chosen ids
-    /// gets at most half of a bucket; 0 turns both off.
+    /// `table/proximity.rs` and `table/gap_filling.rs`. Default 50, so that an attacker with fast machines or chosen
+    /// ids gets at most half of a bucket; 0 turns both off.
     pub proximity_share: u8,
-    /// Whether contacts from regions of a far bucket without contacts replace others: see `table/gap_filling.rs`. Default
-    /// true: it saves a fifth of the hops.
+    /// Whether contacts from regions of a far bucket without contacts replace others: see `table/gap_filling.rs`.
+    /// Default true: it saves a fifth of the hops.
     pub spread: bool,
     /// Size of the replacement cache of a bucket (paper, section 4.1).
     /// Default 4: a bucket rarely loses more between two refreshes.
@@ -43,7 +43,8 @@ pub struct GroupLimits {
     pub narrow_per_table: usize,
     /// Contacts of one IPv4 /16 or IPv6 /32 in a bucket. Default 5: a quarter of a bucket of 20.
     pub wide_per_bucket: usize,
-    /// Contacts of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000 nodes.
+    /// Contacts of one IPv4 /16 or IPv6 /32 in the table. Default 30: a tenth of the table in a network of 100,000
+    /// nodes.
     pub wide_per_table: usize,
 }
 

@@ -7,8 +7,8 @@
 //! nodes took 3.1 hops instead of 2.5.
 //!
 //! So a bucket is divided into *regions*, by the bits of the distance that follow the bucket's own: as many as its
-//! capacity, rounded down to a power of two. A contact from a region without contacts replaces one from a region that has
-//! several. Such contacts appear while the network is used, and each replacement fills a region and empties none.
+//! capacity, rounded down to a power of two. A contact from a region without contacts replaces one from a region that
+//! has several. Such contacts appear while the network is used, and each replacement fills a region and empties none.
 //!
 //! # Limits
 //!

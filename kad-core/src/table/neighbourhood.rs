@@ -28,7 +28,8 @@ impl<A: Address> RoutingTable<A> {
         self.in_nearer_buckets(index) < neighbourhood && self.nearer(index, self.distance(id)) < neighbourhood
     }
 
-    /// The position in its bucket of the contact that a new neighbour replaces; `None` if all contacts there remain neighbours.
+    /// The position in its bucket of the contact that a new neighbour replaces; `None` if all contacts there remain
+    /// neighbours.
     pub(super) fn replaced_by_neighbour(&self, index: u32, newcomer: NodeId) -> Option<usize> {
         let newcomer = self.distance(newcomer);
         let farthest = |flagged: bool| {

@@ -19,8 +19,8 @@
 //! - **Address groups.** Their limits apply before this rule.
 //! - **The neighbourhood**, and as many contacts beyond it, are not changed: there the nearest nodes count, and the
 //!   result must not depend on the position of this node in the network.
-//! - **Gaps.** The only contact of a region of the bucket is not replaced by one of another region (`gap_filling.rs`), and
-//!   that rule uses the same share.
+//! - **Gaps.** The only contact of a region of the bucket is not replaced by one of another region (`gap_filling.rs`),
+//!   and that rule uses the same share.
 //! - **Measurements.** Contacts without a round trip neither replace nor are replaced, and replacements keep their
 //!   smoothed round trip, so that one fast response does not swap the same two contacts again and again.
 
