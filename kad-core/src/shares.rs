@@ -1,4 +1,4 @@
-//! Fair shares of a limited resource: when it is full, the address group with the largest share loses a place.
+//! Fair shares of a limited resource: when it is full, the address group with the largest share is evicted first.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::array;
@@ -8,7 +8,7 @@ use crate::Source;
 /// The shares of address groups in a limited resource, such as connections, relayed sessions or records.
 ///
 /// Groups are compared from wide to narrow: IPv4 /16, /24 and /32, IPv6 /32, /48, /56 and /64. So an attacker with a
-/// whole prefix has the share of one group, and within a group the largest part loses first.
+/// whole prefix has the share of one group, and within a group the largest part is evicted first.
 ///
 /// The share without a sender ([`Source::UNKNOWN`]) counts only if it is more than half of the total.
 #[derive(Debug, Default)]
@@ -39,7 +39,7 @@ impl Shares {
         self.total
     }
 
-    /// The shares of the groups of a sender, widest first. The sender with the greatest value loses first.
+    /// The shares of the groups of a sender, widest first. The sender with the greatest value is evicted first.
     #[must_use]
     pub fn of(&self, source: Source) -> [u64; 4] {
         let mut groups = source.groups();
@@ -53,60 +53,59 @@ impl Shares {
         })
     }
 
-    /// The sender that gives way to a newcomer, whose amount is included, and whether it has the larger share.
+    /// The sender to evict for a new one, whose amount is already added, and whether it has the larger share.
     ///
     /// [`Source::UNKNOWN`] displaces others only up to the share of one sender. Otherwise records that a hostile
     /// neighbour offers for repair would halve the share of every group.
     #[must_use]
-    pub fn gives_way_to(&self, newcomer: Source) -> Option<(Source, bool)> {
+    pub fn victim_for(&self, newcomer: Source) -> Option<(Source, bool)> {
         let largest = self.largest()?;
         let amount = |source: Source| self.amounts.get(&source.to_u64());
-        Some(
-            match newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
-                true => (newcomer, false),
-                false => (largest, self.of(largest) > self.of(newcomer)),
-            },
-        )
+        if newcomer.is_unknown() && amount(newcomer) >= amount(largest) {
+            return Some((newcomer, false));
+        }
+        Some((largest, self.of(largest) > self.of(newcomer)))
     }
 
-    /// The sender that loses first: the largest one of the largest group.
+    /// The sender to evict first: the largest one of the largest group.
     #[must_use]
     pub fn largest(&self) -> Option<Source> {
         if self.of(Source::UNKNOWN)[0] > 0 {
             return Some(Source::UNKNOWN);
         }
         let mut group = ROOT;
-        while let Some((_, _, part)) = self
-            .ranking
-            .range((group, 0, 0)..(group, u64::MAX, 0))
-            .next_back()
-        {
-            group = *part;
+        let largest_part = |group| {
+            self.ranking
+                .range((group, 0, 0)..(group, u64::MAX, 0))
+                .next_back()
+        };
+        while let Some(&(_, _, part)) = largest_part(group) {
+            group = part;
         }
         (group != ROOT).then_some(Source::new(group))
     }
 
     fn change(&mut self, source: Source, change: impl Fn(u64) -> u64) {
         self.total = change(self.total);
-        let mut around = ROOT;
+        let mut parent = ROOT;
         for group in source.groups() {
             let before = self.amounts.remove(&group).unwrap_or_default();
             let after = change(before);
-            self.ranking.remove(&(around, before, group));
+            self.ranking.remove(&(parent, before, group));
             if after > 0 {
                 self.amounts.insert(group, after);
                 if !source.is_unknown() {
-                    self.ranking.insert((around, after, group));
+                    self.ranking.insert((parent, after, group));
                 }
             }
-            around = group;
+            parent = group;
         }
     }
 }
 
-/// The member that leaves a full list. `all` has its members and the new one, each with its sender and a rank, such as
-/// its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank
-/// leaves.
+/// The member to evict from a full list. `all` has its members and the new one, each with its sender and a rank, such
+/// as its idle time. Within the group with the largest share, and among groups with equal shares, the greatest rank is
+/// evicted.
 pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clone) -> Option<T> {
     // A list that is searched once needs no ranking.
     let mut shares = Shares::default();
@@ -122,7 +121,7 @@ pub fn first_to_leave<T, R: Ord>(all: impl Iterator<Item = (T, Source, R)> + Clo
         .map(|(member, _)| member)
 }
 
-/// Whether a newcomer gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
+/// Whether a sender gets one of `capacity` permits, for work that cannot be interrupted. `held` has the sender of each
 /// permit in use.
 ///
 /// A sender may hold as many as are free, and its widest address group twice as many (dynamic thresholds, Choudhury and
@@ -172,7 +171,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(15), ..ProptestConfig::default() })]
 
         #[test]
-        fn the_largest_group_gives_way_as_counting_prefixes_says(all in prop::collection::vec(ip(), 1..60), gone in 0..60usize) {
+        fn the_largest_group_by_prefix_is_evicted_first(all in prop::collection::vec(ip(), 1..60), gone in 0..60usize) {
             let gone = gone.min(all.len() - 1);
             let mut shares = Shares::default();
             all.iter().for_each(|ip| shares.add(Source::of_host(*ip), 3));
@@ -191,7 +190,7 @@ mod tests {
             let oracle = (0..all.len()).filter(|n| Some(held(all[*n])) == most).min();
             prop_assert_eq!(oldest, oracle);
             all.iter().for_each(|ip| shares.take(Source::of_host(*ip), 3));
-            prop_assert!(shares.amounts.is_empty() && shares.ranking.is_empty(), "nothing is left behind");
+            prop_assert!(shares.amounts.is_empty() && shares.ranking.is_empty(), "no entries are left");
         }
     }
 
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_sender_gives_way_once_it_is_more_than_half() {
+    fn the_share_without_a_sender_is_evicted_once_it_is_more_than_half() {
         let mut shares = Shares::default();
         shares.add(Source::UNKNOWN, 10);
         assert_eq!(shares.largest(), Some(Source::UNKNOWN));

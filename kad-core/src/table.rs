@@ -5,26 +5,26 @@
 //! recently seen first. Replacements are in a second array of the same order.
 //!
 //! A contact enters only after it has answered this node ([`RoutingTable::answered`]). A full bucket keeps its live
-//! contacts, because nodes that were online for long stay online (paper, figure 1), and because an attacker could
+//! contacts, because nodes with a long uptime tend to stay online (paper, figure 1), and because an attacker could
 //! otherwise replace them. There are three exceptions: the contacts nearest to this node's id always enter
 //! (`table/neighbourhood.rs`), and a share of a far bucket is open to contacts from a part of the key space that the
-//! bucket lacks (`table/spread.rs`) and to faster ones (`table/proximity.rs`).
+//! bucket lacks (`table/gap_filling.rs`) and to faster ones (`table/proximity.rs`).
 
 mod buckets;
 mod closest;
 mod config;
 mod entry;
+mod gap_filling;
 mod neighbourhood;
 mod proximity;
 mod responsibility;
-mod spread;
 
 use self::buckets::Buckets;
 pub use self::closest::ClosestScratch;
 pub use self::config::{DEFAULT_FULL_CONTACTS, GroupLimits, MAX_FULL_CONTACTS, TableConfig};
 pub use self::entry::Entry;
-use self::entry::{MOST_FAILURES, TableEntry};
-use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, Key, NodeId};
+use self::entry::{FAILURES_MASK, TableEntry};
+use crate::{Address, AddressGroups, Contact, Distance, Duration, ID_BITS, Instant, NodeId};
 
 /// The contacts of a node.
 #[derive(Debug)]
@@ -32,12 +32,12 @@ pub struct RoutingTable<A> {
     local: NodeId,
     config: TableConfig,
     /// The contacts.
-    live: Buckets<TableEntry<A>>,
-    /// Contacts that answered when their bucket was full, least recently seen first.
-    waiting: Buckets<TableEntry<A>>,
+    live: Buckets<A>,
+    /// The replacement caches: contacts that answered when their bucket was full, least recently seen first.
+    replacements: Buckets<A>,
 }
 
-/// What a response of a contact has changed.
+/// The effect of a response on the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum InsertResult<A> {
@@ -83,7 +83,7 @@ pub enum RejectReason {
     Diversity,
 }
 
-/// What a failure of a contact has changed.
+/// The effect of a failed request on the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub enum RemoveResult<A> {
@@ -91,9 +91,9 @@ pub enum RemoveResult<A> {
     Unknown,
     /// It stays until it fails again.
     Kept,
-    /// It is gone.
+    /// It was removed.
     Removed {
-        /// The replacement that took its place: PING it. If there is none, there may be a
+        /// The replacement that entered instead: PING it. If there is none, there may be a
         /// [candidate](RoutingTable::candidate).
         promoted: Option<Contact<A>>,
     },
@@ -107,7 +107,7 @@ impl<A: Address> RoutingTable<A> {
             local,
             config,
             live: Buckets::new(),
-            waiting: Buckets::new(),
+            replacements: Buckets::new(),
         }
     }
 
@@ -132,32 +132,28 @@ impl<A: Address> RoutingTable<A> {
     /// The contact with this id.
     #[must_use]
     pub fn get(&self, id: NodeId) -> Option<Entry<'_, A>> {
-        let bucket = self.live.bucket(self.index(id)?);
-        bucket
-            .iter()
-            .find(|known| known.contact.id == id)
-            .map(TableEntry::entry)
+        self.live.get(self.index(id)?, id).map(TableEntry::entry)
     }
 
     /// All contacts, from the far half of the space to the near ones.
     pub fn contacts(&self) -> impl Iterator<Item = Entry<'_, A>> {
-        self.live.iter().map(TableEntry::entry)
+        self.live.all().iter().map(TableEntry::entry)
     }
 
-    /// Contacts in a bucket. They may be more than its capacity where all of them are neighbours: at most
+    /// Contacts in a bucket. They may exceed its capacity if all of them are neighbours: at most
     /// [`TableConfig::neighbourhood`].
     #[must_use]
     pub fn bucket_len(&self, bucket: u32) -> usize {
         self.live.bucket(bucket).len()
     }
 
-    /// How many contacts a bucket takes.
+    /// The capacity of a bucket.
     #[must_use]
     pub fn bucket_capacity(&self, bucket: u32) -> usize {
         self.config.bucket_size(bucket)
     }
 
-    /// Whether a bucket takes one more contact.
+    /// Whether a bucket is below its capacity.
     #[must_use]
     pub fn has_room(&self, bucket: u32) -> bool {
         self.bucket_len(bucket) < self.bucket_capacity(bucket) && !self.live.is_full()
@@ -169,19 +165,6 @@ impl<A: Address> RoutingTable<A> {
         self.live.deepest()
     }
 
-    /// The contacts nearest to a point, nearest first, at most `n`. Allocates nothing once `scratch` has grown.
-    pub fn closest<'t>(
-        &'t self,
-        target: Key,
-        n: usize,
-        scratch: &'t mut ClosestScratch,
-    ) -> impl Iterator<Item = Entry<'t, A>> {
-        let id = |known: &TableEntry<A>| known.contact.id;
-        scratch
-            .fill(&self.live, id, self.local, target, n)
-            .map(|place| self.live.at(place).entry())
-    }
-
     /// Whether to PING a peer that sent a request: it is not known at this address and would enter the table or become
     /// a replacement.
     #[must_use]
@@ -189,16 +172,15 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(contact.id) else {
             return false;
         };
-        if let Some(known) = self.get(contact.id) {
-            return known.contact.address != contact.address && self.refusal(index, contact).is_none();
+        if let Some(entry) = self.get(contact.id) {
+            return entry.contact.address != contact.address && self.reject_reason(index, contact).is_none();
         }
-        let waiting = self.waiting.bucket(index);
-        let room = self.has_room(index)
+        let is_cache_full = self.replacements.bucket(index).len() >= self.config.replacements;
+        let fits = self.has_room(index)
             || self.is_neighbour(index, contact.id)
             || self.replaced_by_gap_filler(index, contact.id).is_some()
-            || (waiting.len() < self.config.replacements
-                && !waiting.iter().any(|w| w.contact.id == contact.id));
-        room && self.refusal(index, contact).is_none()
+            || (!is_cache_full && self.replacements.get(index, contact.id).is_none());
+        fits && self.reject_reason(index, contact).is_none()
     }
 
     /// A contact has answered at this address, which replaces the known one unless the limit of its address group is
@@ -208,54 +190,49 @@ impl<A: Address> RoutingTable<A> {
             return InsertResult::Refused(RejectReason::Own);
         };
         let bucket = self.live.bucket(index);
-        if let Some(place) = bucket.iter().position(|known| known.contact.id == contact.id) {
-            // Otherwise contacts could enter from many groups and then move to one.
-            if bucket[place].contact.address != contact.address
-                && let Some(refusal) = self.refusal(index, contact)
-            {
-                return InsertResult::Refused(refusal);
-            }
+        let position = self.live.position(index, contact.id);
+        // A new address is checked too. Otherwise contacts could enter from many groups and then move to one.
+        if position.is_none_or(|position| bucket[position].contact.address != contact.address)
+            && let Some(reason) = self.reject_reason(index, contact)
+        {
+            return InsertResult::Refused(reason);
+        }
+        if let Some(position) = position {
             let bucket = self.live.bucket_mut(index);
-            bucket[place].answered(now, contact, rtt);
-            bucket[place..].rotate_left(1);
+            bucket[position].answered(now, contact, rtt);
+            bucket[position..].rotate_left(1);
             return InsertResult::Updated;
         }
-        if let Some(refusal) = self.refusal(index, contact) {
-            return InsertResult::Refused(refusal);
-        }
-        let known = match self.waiting.take_where(index, |w| w.contact.id == contact.id) {
-            Some(mut known) => {
-                known.answered(now, contact, rtt);
-                known
+        let entry = match self.replacements.remove(index, contact.id) {
+            Some(mut entry) => {
+                entry.answered(now, contact, rtt);
+                entry
             }
             None => TableEntry::new(now, contact, rtt),
         };
         if self.has_room(index) {
-            return self.push(index, known);
+            return self.push(index, entry);
         }
         if self.is_neighbour(index, contact.id) {
-            if let Some(place) = self.replaced_by_neighbour(index, contact.id) {
-                return self.displace(index, place, known, ReplaceReason::Closer);
+            if let Some(position) = self.replaced_by_neighbour(index, contact.id) {
+                return self.replace(index, position, entry, ReplaceReason::Closer);
             }
             if !self.live.is_full() {
-                return self.push(index, known);
+                return self.push(index, entry);
             }
         }
-        if let Some(place) = self.replaced_by_gap_filler(index, contact.id) {
-            return self.displace(index, place, known, ReplaceReason::FillsGap);
+        if let Some(position) = self.replaced_by_gap_filler(index, contact.id) {
+            return self.replace(index, position, entry, ReplaceReason::FillsGap);
         }
-        if let Some(place) = self.replaced_by_faster(index, &known) {
-            return self.displace(index, place, known, ReplaceReason::Faster);
+        if let Some(position) = self.replaced_by_faster(index, &entry) {
+            return self.replace(index, position, entry, ReplaceReason::Faster);
         }
-        self.wait(index, known);
-        let oldest = self
-            .live
-            .bucket(index)
-            .first()
-            .filter(|oldest| oldest.last_seen < now);
-        InsertResult::Waiting {
-            probe: oldest.map(|oldest| oldest.contact.clone()),
-        }
+        self.add_replacement(index, entry);
+        let oldest = self.live.bucket(index).first();
+        let probe = oldest
+            .filter(|oldest| oldest.last_seen < now)
+            .map(|oldest| oldest.contact.clone());
+        InsertResult::Waiting { probe }
     }
 
     /// A request to a contact has failed. The contact is removed after the configured number of consecutive failures. A
@@ -266,145 +243,125 @@ impl<A: Address> RoutingTable<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.waiting
-            .take_where(index, |waiting| waiting.contact == *contact);
-        let Some(known) = self
-            .live
-            .bucket_mut(index)
-            .iter_mut()
-            .find(|known| known.contact == *contact)
-        else {
+        if self
+            .replacements
+            .get(index, id)
+            .is_some_and(|entry| entry.contact == *contact)
+        {
+            self.replacements.remove(index, id);
+        }
+        let mut bucket = self.live.bucket_mut(index).iter_mut();
+        let Some(entry) = bucket.find(|entry| entry.contact == *contact) else {
             return RemoveResult::Unknown;
         };
-        known.fail();
-        match known.failures() >= self.config.failures.min(MOST_FAILURES) {
+        entry.fail();
+        match entry.failures() >= self.config.failures.min(FAILURES_MASK) {
             true => self.remove(fresh, id),
             false => RemoveResult::Kept,
         }
     }
 
     /// Removes a contact at once: it has left or is in client mode. A replacement that has answered at `fresh` or later
-    /// takes its place: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
+    /// enters instead: the nearest if it is a neighbour now, else the latest seen. Older ones have to answer first:
     /// see [`candidate`](Self::candidate).
     pub fn remove(&mut self, fresh: Instant, id: NodeId) -> RemoveResult<A> {
         let Some(index) = self.index(id) else {
             return RemoveResult::Unknown;
         };
-        self.waiting.take_where(index, |waiting| waiting.contact.id == id);
-        let left = self.live.take_where(index, |known| known.contact.id == id);
-        if left.is_none() {
+        self.replacements.remove(index, id);
+        if self.live.remove(index, id).is_none() {
             return RemoveResult::Unknown;
         }
-        let best_replacement = self
-            .best_replacement(index, fresh)
-            .map(|waiting| waiting.contact.id);
-        let promoted = best_replacement.and_then(|id| self.waiting.take_where(index, |w| w.contact.id == id));
-        RemoveResult::Removed {
-            promoted: promoted.map(|mut known| {
-                let (contact, seen) = (known.contact.clone(), known.last_seen);
-                known.set_protected(self.protects_newcomers(index));
-                // In the order of the last responses.
-                self.live
-                    .insert_sorted(index, known, |held| held.last_seen <= seen);
-                contact
-            }),
-        }
+        let best = self.best_replacement(index, fresh).map(|best| best.contact.id);
+        let Some(mut entry) = best.and_then(|id| self.replacements.remove(index, id)) else {
+            return RemoveResult::Removed { promoted: None };
+        };
+        let promoted = Some(entry.contact.clone());
+        entry.set_protected(self.protects_newcomers(index));
+        self.live.insert_sorted(index, entry);
+        RemoveResult::Removed { promoted }
     }
 
     /// The replacement that would enter the bucket of this id if it answered now.
     #[must_use]
     pub fn candidate(&self, id: NodeId) -> Option<&Contact<A>> {
-        let best_replacement = self.best_replacement(self.index(id)?, Instant::ZERO);
-        best_replacement.map(|waiting| &waiting.contact)
+        Some(&self.best_replacement(self.index(id)?, Instant::ZERO)?.contact)
     }
 
     /// The best replacement for a bucket, among those that have answered at `fresh` or later and may still enter: the
     /// limits of their address groups may be reached by now.
     fn best_replacement(&self, index: u32, fresh: Instant) -> Option<&TableEntry<A>> {
-        let waiting = self.waiting.bucket(index);
-        let replacements = || {
-            let may_enter = |waiting: &&TableEntry<A>| {
-                waiting.last_seen >= fresh && self.refusal(index, &waiting.contact).is_none()
+        let cache = self.replacements.bucket(index);
+        let eligible = || {
+            let may_enter = |entry: &&TableEntry<A>| {
+                entry.last_seen >= fresh && self.reject_reason(index, &entry.contact).is_none()
             };
-            waiting.iter().filter(may_enter)
+            cache.iter().filter(may_enter)
         };
-        let nearest = replacements().min_by_key(|waiting| self.distance(waiting.contact.id));
+        let nearest = eligible().min_by_key(|entry| self.distance(entry.contact.id));
         nearest
-            .filter(|waiting| self.is_neighbour(index, waiting.contact.id))
-            .or_else(|| replacements().next_back().filter(|_| self.has_room(index)))
+            .filter(|entry| self.is_neighbour(index, entry.contact.id))
+            .or_else(|| eligible().next_back().filter(|_| self.has_room(index)))
     }
 
     /// Adds a contact that has just answered.
-    fn push(&mut self, index: u32, mut known: TableEntry<A>) -> InsertResult<A> {
-        known.set_protected(self.protects_newcomers(index));
-        self.live.push(index, known);
+    fn push(&mut self, index: u32, mut entry: TableEntry<A>) -> InsertResult<A> {
+        entry.set_protected(self.protects_newcomers(index));
+        self.live.push(index, entry);
         InsertResult::Added
     }
 
     /// Replaces a contact by another one that has just answered. The former is likely alive, so it becomes a
     /// replacement.
-    fn displace(
+    fn replace(
         &mut self,
         index: u32,
-        place: usize,
+        position: usize,
         by: TableEntry<A>,
         reason: ReplaceReason,
     ) -> InsertResult<A> {
         if reason != ReplaceReason::Closer {
             self.begin_protection(index);
         }
-        let Some(mut out) = self.live.replace(index, place, by) else {
-            return InsertResult::Added;
-        };
-        let protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
-        if let Some(newcomer) = self.live.bucket_mut(index).last_mut() {
-            newcomer.set_protected(protected);
-        }
+        let bucket = self.live.bucket_mut(index);
+        let mut out = core::mem::replace(&mut bucket[position], by);
+        bucket[position..].rotate_left(1);
+        let last = bucket.len() - 1;
+        let is_protected = reason == ReplaceReason::Closer && self.protects_newcomers(index);
+        self.live.bucket_mut(index)[last].set_protected(is_protected);
         let id = out.contact.id;
         out.set_protected(false);
-        self.wait(index, out);
+        self.add_replacement(index, out);
         InsertResult::Replaced { out: id, reason }
     }
 
     /// Adds a replacement. If there are too many, the one that was idle for longest is dropped.
-    fn wait(&mut self, index: u32, known: TableEntry<A>) {
-        if self.config.replacements == 0 || self.waiting.is_full() {
+    fn add_replacement(&mut self, index: u32, entry: TableEntry<A>) {
+        if self.config.replacements == 0 || self.replacements.is_full() {
             return;
         }
-        let seen = known.last_seen;
-        self.waiting
-            .insert_sorted(index, known, |held| held.last_seen <= seen);
-        if self.waiting.bucket(index).len() > self.config.replacements {
-            self.waiting.remove_first(index);
+        self.replacements.insert_sorted(index, entry);
+        let cache = self.replacements.bucket(index);
+        if cache.len() > self.config.replacements {
+            self.replacements.remove(index, cache[0].contact.id);
         }
     }
 
-    fn refusal(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
+    fn reject_reason(&self, index: u32, contact: &Contact<A>) -> Option<RejectReason> {
         if self.config.puzzle_bits > 0 && contact.id.puzzle_bits() < self.config.puzzle_bits {
             return Some(RejectReason::Puzzle);
         }
         let groups = contact.address.groups()?;
-        let count = |group: fn(&AddressGroups) -> u64| {
-            let same = |known: &&TableEntry<A>| {
-                known.contact.id != contact.id
-                    && known
-                        .contact
-                        .address
-                        .groups()
-                        .is_some_and(|g| group(&g) == group(&groups))
-            };
-            (
-                self.live.bucket(index).iter().filter(same).count(),
-                self.live.iter().filter(same).count(),
-            )
+        let count = |entries: &[TableEntry<A>], group: fn(&AddressGroups) -> u64| {
+            let others = entries.iter().filter(|entry| entry.contact.id != contact.id);
+            let others = others.filter_map(|entry| entry.contact.address.groups());
+            others.filter(|other| group(other) == group(&groups)).count()
         };
-        let limits = &self.config.groups;
-        let (narrow_bucket, narrow_table) = count(|groups| groups.narrow);
-        let (wide_bucket, wide_table) = count(|groups| groups.wide);
-        let full = narrow_bucket >= limits.narrow_per_bucket
-            || narrow_table >= limits.narrow_per_table
-            || wide_bucket >= limits.wide_per_bucket
-            || wide_table >= limits.wide_per_table;
+        let (bucket, table, limits) = (self.live.bucket(index), self.live.all(), &self.config.groups);
+        let full = count(bucket, |groups| groups.narrow) >= limits.narrow_per_bucket
+            || count(table, |groups| groups.narrow) >= limits.narrow_per_table
+            || count(bucket, |groups| groups.wide) >= limits.wide_per_bucket
+            || count(table, |groups| groups.wide) >= limits.wide_per_table;
         full.then_some(RejectReason::Diversity)
     }
 

@@ -10,12 +10,14 @@ use std::sync::OnceLock;
 use kad_core::summary::{LEAF, Position};
 use kad_core::{Fingerprint, Key, Prefix, ReplicaClass, Segment};
 
+use crate::Entry;
+
 /// Records by which a full leaf grows. Doubling its capacity would waste a third of the memory.
 const LEAF_GROWTH: usize = 8;
 
 /// The [`mark`](kad_core::RawRecord::mark)s of all records of a store, in one tree for each replica class.
 #[derive(Debug, Default)]
-pub struct Index([Node; ReplicaClass::EACH.len()]);
+pub(crate) struct Index([Node; ReplicaClass::EACH.len()]);
 
 /// A set of records, with its fingerprint if that was computed.
 #[derive(Debug, Default)]
@@ -51,32 +53,43 @@ impl Default for Records {
 
 impl Index {
     /// Adds a record unless the index has it.
-    pub fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        let _ = self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
+    pub(crate) fn insert(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
+        self.0[replicas as usize].insert(Position::new(key.to_limbs()[0], mark));
     }
 
     /// Removes a record if the index has it.
-    pub fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
-        let _ = self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
+    fn remove(&mut self, key: Key, replicas: ReplicaClass, mark: u128) {
+        self.0[replicas as usize].remove(Position::new(key.to_limbs()[0], mark));
+    }
+
+    /// Replaces the record of a slot under this key.
+    pub(crate) fn replace(&mut self, key: Key, before: Option<Entry>, after: Option<Entry>) {
+        let [before, after] = [before, after].map(|entry| entry.map(|entry| (entry.replicas, entry.mark)));
+        if before != after {
+            if let Some((replicas, mark)) = before {
+                self.remove(key, replicas, mark);
+            }
+            if let Some((replicas, mark)) = after {
+                self.insert(key, replicas, mark);
+            }
+        }
     }
 
     /// Whether there are records of any class under a prefix.
-    #[must_use]
-    pub fn has(&self, prefix: Prefix) -> bool {
+    pub(crate) fn has(&self, prefix: Prefix) -> bool {
         ReplicaClass::EACH
             .into_iter()
             .any(|replicas| !self.marks(Segment { replicas, prefix }, 1).is_empty())
     }
 
     /// The fingerprint of the records of a segment.
-    #[must_use]
-    pub fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
-        let Some(node) = self.0[replicas as usize].under(prefix) else {
+    pub(crate) fn fingerprint(&self, Segment { replicas, prefix }: Segment) -> Fingerprint {
+        let Some(node) = self.0[replicas as usize].subtree(prefix) else {
             return Fingerprint::default();
         };
         match &node.records {
-            Records::Leaf(positions) => match within(positions, prefix) {
-                some if some.len() < positions.len() => Fingerprint::leaf(some),
+            Records::Leaf(positions) => match with_prefix(positions, prefix) {
+                matching if matching.len() < positions.len() => Fingerprint::leaf(matching),
                 _ => node.fingerprint(),
             },
             Records::Inner(_) => node.fingerprint(),
@@ -84,13 +97,12 @@ impl Index {
     }
 
     /// The first 64 bits of the keys and the marks of at most `limit` records of a segment, in the order of the keys.
-    #[must_use]
-    pub fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
+    pub(crate) fn marks(&self, Segment { replicas, prefix }: Segment, limit: usize) -> Vec<(u64, u128)> {
         let mut marks = Vec::new();
-        if let Some(node) = self.0[replicas as usize].under(prefix) {
+        if let Some(node) = self.0[replicas as usize].subtree(prefix) {
             node.each_leaf(&mut |positions| {
-                let some = within(positions, prefix).iter().take(limit - marks.len());
-                marks.extend(some.map(|position| (position.key(), position.mark())));
+                let matching = with_prefix(positions, prefix).iter().take(limit - marks.len());
+                marks.extend(matching.map(|position| (position.key(), position.mark())));
                 marks.len() < limit
             });
         }
@@ -118,11 +130,11 @@ impl Node {
         let is_new = match &mut self.records {
             Records::Leaf(positions) => match positions.binary_search(&position) {
                 Ok(_) => false,
-                Err(place) => {
+                Err(index) => {
                     if positions.len() == positions.capacity() {
                         positions.reserve_exact(LEAF_GROWTH);
                     }
-                    positions.insert(place, position);
+                    positions.insert(index, position);
                     if positions.len() > LEAF {
                         self.records = split(positions);
                     }
@@ -132,7 +144,7 @@ impl Node {
             Records::Inner(inner) => {
                 let bit = inner.position.common_bits(position);
                 if bit < inner.bit {
-                    self.put_beside(position, bit);
+                    self.insert_sibling(position, bit);
                     true
                 } else {
                     let is_new = inner.halves[usize::from(position.bit(inner.bit))].insert(position);
@@ -148,7 +160,7 @@ impl Node {
     }
 
     /// Replaces this node by a parent of its old value and of a new record, whose position differs at this bit.
-    fn put_beside(&mut self, position: Position, bit: u8) {
+    fn insert_sibling(&mut self, position: Position, bit: u8) {
         let (rest, single) = (std::mem::take(self), Self::leaf(vec![position]));
         self.records = Records::Inner(Box::new(Inner {
             count: rest.len() + 1,
@@ -163,35 +175,33 @@ impl Node {
 
     /// Removes a record; returns false if the node does not have it.
     fn remove(&mut self, position: Position) -> bool {
-        let was_there = match &mut self.records {
+        let was_present = match &mut self.records {
             Records::Leaf(positions) => {
-                let place = positions.binary_search(&position);
-                place.is_ok_and(|place| positions.remove(place) == position)
+                let index = positions.binary_search(&position);
+                index.map(|index| positions.remove(index)).is_ok()
             }
             Records::Inner(inner) => {
                 let half = usize::from(position.bit(inner.bit));
-                let was_there = inner.halves[half].remove(position);
-                inner.count -= usize::from(was_there);
+                let was_present = inner.halves[half].remove(position);
+                inner.count -= usize::from(was_present);
                 if inner.count <= LEAF {
-                    self.records = Records::Leaf(
-                        inner
-                            .halves
-                            .iter()
-                            .flat_map(Self::leaf_positions)
-                            .copied()
-                            .collect(),
-                    );
+                    let mut positions = Vec::with_capacity(inner.count);
+                    self.each_leaf(&mut |leaf| {
+                        positions.extend(leaf);
+                        true
+                    });
+                    self.records = Records::Leaf(positions);
                 } else if inner.halves[half].len() == 0 {
                     *self = std::mem::take(&mut inner.halves[1 - half]);
                     return true;
                 }
-                was_there
+                was_present
             }
         };
-        if was_there {
+        if was_present {
             self.fingerprint.take();
         }
-        was_there
+        was_present
     }
 
     fn fingerprint(&self) -> Fingerprint {
@@ -205,7 +215,7 @@ impl Node {
     }
 
     /// The smallest node with all records under a prefix; `None` if there are none. A leaf may have other records too.
-    fn under(&self, prefix: Prefix) -> Option<&Self> {
+    fn subtree(&self, prefix: Prefix) -> Option<&Self> {
         let first = Position::new(prefix.bits(), 0);
         let mut node = self;
         while let Records::Inner(inner) = &node.records {
@@ -227,14 +237,6 @@ impl Node {
             Records::Inner(inner) => inner.halves.iter().all(|half| half.each_leaf(visit)),
         }
     }
-
-    /// The positions of a leaf; empty for an inner node.
-    fn leaf_positions(&self) -> &[Position] {
-        match &self.records {
-            Records::Leaf(positions) => positions,
-            Records::Inner(_) => &[],
-        }
-    }
 }
 
 /// Splits more than [`LEAF`] records at the first bit in which they differ.
@@ -251,7 +253,7 @@ fn split(positions: &[Position]) -> Records {
 }
 
 /// The positions of a leaf that have a prefix.
-fn within(positions: &[Position], prefix: Prefix) -> &[Position] {
+fn with_prefix(positions: &[Position], prefix: Prefix) -> &[Position] {
     let last = prefix.last().to_limbs()[0];
     let from = positions.partition_point(|position| position.key() < prefix.bits());
     let to = positions.partition_point(|position| position.key() <= last);

@@ -1,13 +1,14 @@
 //! Reading a store from any thread, while it is written.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use kad_core::summary::MAX_PREFIX_BITS;
 use kad_core::{Fingerprint, Key, Prefix, Segment, Slot, UnixTime};
 
+use crate::index::Index;
 use crate::tables::Tables;
-use crate::{Entry, Index, MAX_PAGE_BYTES, Order, Page, Scan, StoreError, StoredRecord, Table};
+use crate::{Entry, MAX_PAGE_BYTES, Page, Scan, StoreError, StoredRecord, Table};
 
 /// Reads a [`Store`](crate::Store) as of its last flush. Cheap to clone. After the store was dropped, all methods fail
 /// with [`StoreError::Closed`].
@@ -32,19 +33,17 @@ impl Reader {
     /// [`StoreError::Corrupt`] if the record is damaged, and errors of the backend.
     pub fn get(&self, slot: &Slot) -> Result<Option<StoredRecord>, StoreError> {
         let tables = self.0.tables()?;
-        let held = match self.may_hold(slot.key) {
-            true => tables.held(slot)?,
-            false => None,
+        if !self.may_hold(slot.key) {
+            return Ok(None);
+        }
+        let key = slot.key;
+        let damaged = || StoreError::Corrupt {
+            what: format!("the record under the key {key} differs from what was written"),
         };
-        let record = held.map(|held| {
-            held.into_stored(*slot).ok_or_else(|| StoreError::Corrupt {
-                what: format!(
-                    "the record under the key {} differs from what was written",
-                    slot.key
-                ),
-            })
-        });
-        record.transpose()
+        let content = tables.content_of(slot)?;
+        content
+            .map(|content| content.into_stored(*slot).ok_or_else(damaged))
+            .transpose()
     }
 
     /// Returns a page of the records that match the scan, in the order of their slots. The page lists the slots of
@@ -74,8 +73,8 @@ impl Reader {
             next,
             ..Page::default()
         };
-        for ((slot, _), held) in entries.iter().zip(tables.bodies(&entries)?) {
-            match held.map(|held| held.into_stored(*slot)) {
+        for ((slot, _), content) in entries.iter().zip(tables.bodies(&entries)?) {
+            match content.map(|content| content.into_stored(*slot)) {
                 Some(Some(record)) => page.records.push(record),
                 Some(None) => page.damaged.push(*slot),
                 None => {}
@@ -90,25 +89,26 @@ impl Reader {
     /// Errors of the backend.
     pub fn entries(&self, scan: &Scan) -> Result<EntryPage, StoreError> {
         let tables = self.0.tables()?;
-        let (Some(start), most) = (scan.start(), scan.most()) else {
+        if scan.start().is_none() {
             return Ok(Default::default());
-        };
-        let all = tables.entries_in(start, &scan.last, Order::Ascending, most + 1);
+        }
+        let page_size = scan.page_size();
+        let all = tables.entries_in(scan, page_size + 1);
         let is_wanted = |entry: &Entry| entry.own.is_some() || !scan.own;
         let Some(until) = scan.due_by else {
             let wanted = all.filter(|item| item.as_ref().map_or(true, |(_, entry)| is_wanted(entry)));
-            let mut entries: Vec<_> = wanted.take(most + 1).collect::<Result<_, _>>()?;
-            let next = (entries.len() > most).then(|| entries[most - 1].0);
-            entries.truncate(most);
+            let mut entries: Vec<_> = wanted.take(page_size + 1).collect::<Result<_, _>>()?;
+            let next = (entries.len() > page_size).then(|| entries[page_size - 1].0);
+            entries.truncate(page_size);
             return Ok((entries, next));
         };
-        let due = |first, last| tables.by_time(Table::ByDue, first, last, most + 1);
+        let due = |first, last| tables.by_time(Table::ByDue, first, last, page_size + 1);
         let ahead = scan.or_from.map(|from| due(from, UnixTime::from_secs(u64::MAX)));
         let by_due = due(UnixTime::default(), until).chain(ahead.into_iter().flatten());
         let by_slot = all.map(|entry| entry.map(|(slot, entry)| (slot, entry.due)));
         let mut slots = scan.choose(by_slot, by_due.map(|due| due.map(|(_, slot)| slot)))?;
-        let next = (slots.len() > most).then(|| slots[most - 1]);
-        slots.truncate(most);
+        let next = (slots.len() > page_size).then(|| slots[page_size - 1]);
+        slots.truncate(page_size);
         let entries = slots.iter().zip(tables.entries(&slots)?);
         let entries = entries.filter_map(|(slot, entry)| Some((*slot, entry.filter(is_wanted)?)));
         Ok((entries.collect(), next))
@@ -148,6 +148,10 @@ impl Shared {
 
     fn index(&self) -> RwLockReadGuard<'_, Index> {
         self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn index_mut(&self) -> RwLockWriteGuard<'_, Index> {
+        self.index.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn may_hold(&self, key: Key) -> bool {

@@ -19,17 +19,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use ::redb::{
-    Builder, Database, DatabaseError, ReadOnlyTable, ReadableDatabase, StorageError, TableDefinition,
-    TableError, WriteTransaction,
+    AccessGuard, Builder, Database, DatabaseError, Error as RedbError, ReadOnlyTable, ReadableDatabase,
+    StorageError, TableDefinition, TableError, WriteTransaction,
 };
 use bytes::Bytes;
 
-use crate::{Backend, Change, Order, StoreError, Table};
+use crate::{Backend, Change, Pair, StoreError, Table};
 
 /// The version of the file format. Files of other versions are not opened.
 pub const FORMAT: u64 = 6;
 
-const ABOUT: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
+const METADATA: TableDefinition<'_, &str, u64> = TableDefinition::new("nautilus-kad about");
 
 /// How to open a [`RedbBackend`].
 #[derive(Debug, Clone)]
@@ -92,19 +92,19 @@ impl RedbBackend {
         };
         // Opening a database for writing changes it, so check the format first. This fails for a database that was not
         // closed, which is repaired below even if another program made it.
-        guarded(|| match builder().open_read_only(&path) {
+        catch_panic(|| match builder().open_read_only(&path) {
             Ok(database) => check_format(&database, &path),
             Err(_) => Ok(()),
         })?;
-        Self::on(Box::new(move || {
-            let database = builder().open(&path).map_err(|error| cannot_open(&path, error))?;
+        Self::with_opener(Box::new(move || {
+            let database = builder().open(&path).map_err(|error| open_error(&path, error))?;
             check_format(&database, &path)?;
             Ok(database)
         }))
     }
 
-    fn on(open: Open) -> Result<Self, StoreError> {
-        let (database, committed) = guarded(|| {
+    fn with_opener(open: Open) -> Result<Self, StoreError> {
+        let (database, committed) = catch_panic(|| {
             let database = open()?;
             let committed = tables_of(&database)?;
             Ok((database, committed))
@@ -124,8 +124,8 @@ impl RedbBackend {
         if self.has_failed.load(Ordering::Relaxed) {
             // Close it first, as it is locked while it is open.
             (*committed, *database) = (None, None);
-            let opened = guarded(|| (self.open)())?;
-            *committed = Some(guarded(|| tables_of(&opened))?);
+            let opened = catch_panic(|| (self.open)())?;
+            *committed = Some(catch_panic(|| tables_of(&opened))?);
             *database = Some(opened);
             self.has_failed.store(false, Ordering::Relaxed);
         }
@@ -137,7 +137,7 @@ impl RedbBackend {
         if self.has_failed.load(Ordering::Relaxed) {
             self.reopen()?;
         }
-        let done = guarded(work);
+        let done = catch_panic(work);
         if let Err(StoreError::Io(_)) = &done {
             self.has_failed.store(true, Ordering::Relaxed);
         }
@@ -147,7 +147,7 @@ impl RedbBackend {
     fn read<T>(
         &self,
         table: Table,
-        work: impl Fn(&ReadOnlyTable<&[u8], &[u8]>) -> Result<T, StoreError>,
+        work: impl Fn(&ReadOnlyTable<&[u8], &[u8]>) -> Result<T, RedbError>,
     ) -> Result<T, StoreError> {
         let read = || {
             let committed = self
@@ -155,7 +155,7 @@ impl RedbBackend {
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone();
-            work(&committed.ok_or(StoreError::Closed)?[table as usize])
+            work(&committed.ok_or(StoreError::Closed)?[table as usize]).map_err(store_error)
         };
         match self.attempt(read) {
             // Another call failed, or opened the file again meanwhile.
@@ -168,35 +168,16 @@ impl RedbBackend {
 impl Backend for RedbBackend {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         self.read(table, |table| {
-            let values = keys.iter().map(|key| {
-                let value = table.get(key).map_err(fault)?;
-                Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
-            });
+            let values = keys.iter().map(|key| Ok(table.get(key)?.map(to_bytes)));
             values.collect()
         })
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         self.read(table, |table| {
-            let mut pairs = table.range::<&[u8]>(range.clone()).map_err(fault)?;
-            let next = || match order {
-                Order::Ascending => pairs.next(),
-                Order::Descending => pairs.next_back(),
-            };
-            let pairs = std::iter::from_fn(next).take(limit).map(|pair| {
-                let (key, value) = pair.map_err(fault)?;
-                Ok((
-                    Bytes::copy_from_slice(key.value()),
-                    Bytes::copy_from_slice(value.value()),
-                ))
-            });
-            pairs.collect()
+            let pairs = table.range::<&[u8]>(range.clone())?.take(limit);
+            let pairs = pairs.map(|pair| pair.map(|(key, value)| (to_bytes(key), to_bytes(value))));
+            Ok(pairs.collect::<Result<_, _>>()?)
         })
     }
 
@@ -204,18 +185,7 @@ impl Backend for RedbBackend {
         self.attempt(|| {
             let database = self.database.lock().unwrap_or_else(PoisonError::into_inner);
             let database = database.as_ref().ok_or(StoreError::Closed)?;
-            let transaction = begin(database)?;
-            for table in Table::ALL {
-                let mut rows = transaction.open_table(definition(table)).map_err(fault)?;
-                for change in changes.iter().filter(|change| change.table == table) {
-                    let key = &change.key[..];
-                    match &change.value {
-                        Some(value) => rows.insert(key, &value[..]).map_err(fault)?,
-                        None => rows.remove(key).map_err(fault)?,
-                    };
-                }
-            }
-            transaction.commit().map_err(fault)?;
+            write(database, changes).map_err(store_error)?;
             let committed = Some(tables_of(database)?);
             *self.committed.write().unwrap_or_else(PoisonError::into_inner) = committed;
             Ok(())
@@ -234,34 +204,52 @@ const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'s
 }
 
 fn tables_of(database: &Database) -> Result<Arc<Tables>, StoreError> {
-    let transaction = database.begin_read().map_err(fault)?;
-    let open = |table| transaction.open_table(definition(table)).map_err(fault);
+    let transaction = database.begin_read().map_err(store_error)?;
+    let open = |table| transaction.open_table(definition(table)).map_err(store_error);
     let [entries, bodies, by_expiry, by_due] = Table::ALL.map(open);
     Ok(Arc::new([entries?, bodies?, by_expiry?, by_due?]))
 }
 
-fn begin(database: &Database) -> Result<WriteTransaction, StoreError> {
-    let mut transaction = database.begin_write().map_err(fault)?;
+fn to_bytes(guard: AccessGuard<'_, &'static [u8]>) -> Bytes {
+    Bytes::copy_from_slice(guard.value())
+}
+
+fn write(database: &Database, changes: &[Change]) -> Result<(), RedbError> {
+    let transaction = begin(database)?;
+    for table in Table::ALL {
+        let mut rows = transaction.open_table(definition(table))?;
+        for change in changes.iter().filter(|change| change.table == table) {
+            match &change.value {
+                Some(value) => rows.insert(&change.key[..], &value[..])?,
+                None => rows.remove(&change.key[..])?,
+            };
+        }
+    }
+    Ok(transaction.commit()?)
+}
+
+fn begin(database: &Database) -> Result<WriteTransaction, RedbError> {
+    let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     Ok(transaction)
 }
 
 /// Creates empty tables.
-fn initialise(database: &Database) -> Result<(), StoreError> {
+fn initialise(database: &Database) -> Result<(), RedbError> {
     let transaction = begin(database)?;
-    let mut about = transaction.open_table(ABOUT).map_err(fault)?;
-    about.insert("format", FORMAT).map_err(fault)?;
-    drop(about);
+    let mut metadata = transaction.open_table(METADATA)?;
+    metadata.insert("format", FORMAT)?;
+    drop(metadata);
     for table in Table::ALL {
-        transaction.open_table(definition(table)).map_err(fault)?;
+        transaction.open_table(definition(table))?;
     }
-    transaction.commit().map_err(fault)
+    Ok(transaction.commit()?)
 }
 
 /// Fails unless the database is a record store of this format.
 fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), StoreError> {
     let path = path.to_owned();
-    match format_of(database)? {
+    match format_of(database).map_err(store_error)? {
         Some(FORMAT) => Ok(()),
         Some(found) => Err(StoreError::Format {
             path,
@@ -273,11 +261,11 @@ fn check_format(database: &impl ReadableDatabase, path: &Path) -> Result<(), Sto
 }
 
 /// The format version of a record store; `None` for another database.
-fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, StoreError> {
-    let transaction = database.begin_read().map_err(fault)?;
-    match transaction.open_table(ABOUT) {
-        Ok(about) => Ok(about.get("format").map_err(fault)?.map(|format| format.value())),
-        Err(TableError::Storage(error)) => Err(fault(error)),
+fn format_of(database: &impl ReadableDatabase) -> Result<Option<u64>, RedbError> {
+    let transaction = database.begin_read()?;
+    match transaction.open_table(METADATA) {
+        Ok(metadata) => Ok(metadata.get("format")?.map(|format| format.value())),
+        Err(TableError::Storage(error)) => Err(error.into()),
         Err(_) => Ok(None),
     }
 }
@@ -296,8 +284,8 @@ fn create(path: &Path) -> Result<(), StoreError> {
     let database = Builder::new()
         .set_cache_size(1 << 20)
         .create(&unfinished)
-        .map_err(|error| cannot_open(&unfinished, error))?;
-    initialise(&database)?;
+        .map_err(|error| open_error(&unfinished, error))?;
+    initialise(&database).map_err(store_error)?;
     drop(database);
     // Unlike a rename, a hard link never replaces an existing file. Some file systems have no hard links.
     match std::fs::hard_link(&unfinished, path) {
@@ -326,22 +314,22 @@ fn sync_directory_of(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-fn cannot_open(path: &Path, error: DatabaseError) -> StoreError {
+fn open_error(path: &Path, error: DatabaseError) -> StoreError {
     let path = path.to_owned();
     match error {
         DatabaseError::DatabaseAlreadyOpen => StoreError::Locked { path },
         DatabaseError::Storage(StorageError::Io(error)) if error.kind() == io::ErrorKind::InvalidData => {
             StoreError::Foreign { path }
         }
-        other => fault(other),
+        other => store_error(other),
     }
 }
 
-/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not end the node.
+/// Turns a panic of redb, which some damaged pages cause, into an error, so that a damaged file does not stop the node.
 ///
 /// This is unwind-safe: the state of this module changes only after redb has returned, and redb refuses operations on
 /// locks that a panic has poisoned.
-fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+fn catch_panic<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         Err(StoreError::Corrupt {
             what: "redb cannot read its pages".to_owned(),
@@ -350,12 +338,12 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreEr
 }
 
 /// Converts an error of redb.
-fn fault(error: impl Into<::redb::Error>) -> StoreError {
+fn store_error(error: impl Into<RedbError>) -> StoreError {
     match error.into() {
-        ::redb::Error::Io(error) => StoreError::Io(error),
-        error @ ::redb::Error::PreviousIo => StoreError::Io(io::Error::other(error.to_string())),
-        ::redb::Error::Corrupted(what) => StoreError::Corrupt { what },
-        ::redb::Error::DatabaseClosed => StoreError::Closed,
+        RedbError::Io(error) => StoreError::Io(error),
+        error @ RedbError::PreviousIo => StoreError::Io(io::Error::other(error.to_string())),
+        RedbError::Corrupted(what) => StoreError::Corrupt { what },
+        RedbError::DatabaseClosed => StoreError::Closed,
         other => StoreError::backend(other),
     }
 }
@@ -395,13 +383,14 @@ mod tests {
             let open = move || {
                 // Without a cache, every read reaches the disk.
                 let database = Builder::new().set_cache_size(0).create_with_backend(disk.clone());
-                let database = database.map_err(fault)?;
-                if format_of(&database)?.is_none() {
-                    initialise(&database)?;
+                let database = database.map_err(store_error)?;
+                if format_of(&database).map_err(store_error)?.is_none() {
+                    initialise(&database).map_err(store_error)?;
                 }
                 Ok(database)
             };
-            Store::open(RedbBackend::on(Box::new(open)).unwrap(), Limits::default()).unwrap()
+            let backend = RedbBackend::with_opener(Box::new(open)).unwrap();
+            Store::open(backend, Limits::default()).unwrap()
         }
     }
 

@@ -9,24 +9,23 @@ mod totals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use kad_core::record::judge;
 use kad_core::{RawRecord, Record, Slot, Source, UnixTime, Verdict};
 
-pub use self::eviction::{MAX_EVICTED, MAX_LOOKED, MAX_LOOKED_IN_ALL};
+pub use self::eviction::{MAX_EVICTED, MAX_EXAMINED, MAX_EXAMINED_PER_PUT};
 use self::totals::Totals;
-use crate::backend::SLOT;
+use crate::backend::SLOT_BYTES;
+use crate::index::Index;
 use crate::layout::{slot_to_bytes, timed_to_bytes};
 use crate::reader::Shared;
 use crate::record::is_pinned;
-use crate::scan::{FIRST_SLOT, LAST_SLOT};
-use crate::tables::{Held, Tables};
+use crate::scan::LAST_SLOT;
+use crate::tables::{SlotContent, Tables};
 use crate::{
-    Backend, Change, Entry, EvictionStats, Index, Limits, MemoryBackend, Order, Put, Reader, StoreError,
-    Table, Usage,
+    Backend, Change, Entry, EvictionStats, Limits, MemoryBackend, Put, Reader, Scan, StoreError, Table, Usage,
 };
 
 /// The most slots that may change between two flushes: four times the 256 STOREs of 64 records that a node flushes
@@ -60,7 +59,7 @@ pub struct Store {
     totals: Totals,
     eviction_stats: EvictionStats,
     /// The slots that were changed since the last flush.
-    changes: BTreeMap<Slot, Changed>,
+    changes: BTreeMap<Slot, PendingChange>,
     /// The records in `changes` that expire, by expiry.
     by_expiry: BTreeSet<(UnixTime, Slot)>,
     /// Bytes of the records in `changes`.
@@ -70,14 +69,14 @@ pub struct Store {
     uncertain: BTreeMap<Slot, Option<Entry>>,
 }
 
-#[doc(hidden)]
 /// A replacement for [`judge`], for tests with nodes that break the rules. It receives the stored record, the new one
 /// and the expected version.
+#[doc(hidden)]
 pub type Judge = Arc<dyn Fn(Option<&RawRecord>, &Record, Option<u64>) -> Verdict + Send + Sync>;
 
 /// A slot that was changed since the last flush.
 #[derive(Debug)]
-struct Changed {
+struct PendingChange {
     /// The metadata as of the last flush.
     before: Option<Entry>,
     /// The current record; `None` if it was removed.
@@ -86,7 +85,7 @@ struct Changed {
     is_rewritten: bool,
 }
 
-impl Changed {
+impl PendingChange {
     fn entry(&self) -> Option<Entry> {
         self.after.as_ref().map(|(entry, _)| *entry)
     }
@@ -100,13 +99,8 @@ impl Store {
     pub fn open(backend: impl Backend, limits: Limits) -> Result<Self, StoreError> {
         let tables = Tables(Arc::new(backend));
         let (mut index, mut totals) = (Index::default(), Totals::new(limits.around));
-        for held in tables.entries_in(
-            Bound::Included(&FIRST_SLOT),
-            &LAST_SLOT,
-            Order::Ascending,
-            usize::MAX,
-        ) {
-            let (slot, entry) = held?;
+        for item in tables.entries_in(&Scan::all(0), usize::MAX) {
+            let (slot, entry) = item?;
             index.insert(slot.key, entry.replicas, entry.mark);
             totals.add(slot.key, &entry);
         }
@@ -131,7 +125,7 @@ impl Store {
     /// An empty store in memory.
     #[must_use]
     pub fn in_memory(limits: Limits) -> Self {
-        Self::open(MemoryBackend::default(), limits).expect("memory can be read")
+        Self::open(MemoryBackend::default(), limits).expect("reading a memory backend cannot fail")
     }
 
     /// Replaces [`judge`] by another rule.
@@ -170,57 +164,59 @@ impl Store {
     /// [`StoreError::BatchFull`] requires a flush first; other errors come from the backend. The slot does not change.
     pub fn put(&mut self, put: Put<'_>) -> Result<Verdict, StoreError> {
         let slot = put.record.slot();
-        let held = self.held(&slot)?;
-        let held_raw = held.as_ref().and_then(|held| held.raw.as_ref());
-        let verdict = (self.judge)(held_raw, put.record, put.expected);
-        let held_own = held.as_ref().and_then(|held| held.entry.own);
-        let own = put.own.max(held_own);
+        let old = self.content_of(&slot)?;
+        let old_raw = old.as_ref().and_then(|old| old.raw.as_ref());
+        let verdict = (self.judge)(old_raw, put.record, put.expected);
+        let old_own = old.as_ref().and_then(|old| old.entry.own);
+        let own = put.own.max(old_own);
+        let changes_owner = verdict == Verdict::Unchanged && own.is_some() != old_own.is_some();
         let mut victims = Vec::new();
-        if verdict == Verdict::Stored
-            || (verdict == Verdict::Unchanged && own.is_some() != held_own.is_some())
-        {
-            match self.victims_for(&put, held.as_ref(), own.is_some())? {
-                Ok(found) => victims = found,
-                Err(limit) => {
-                    self.eviction_stats.note_refused(limit);
-                    return Ok(Verdict::Full);
-                }
-            }
+        if verdict == Verdict::Stored || changes_owner {
+            victims = match self.victims_for(&put, old.as_ref(), own.is_some()) {
+                Ok(victims) => victims,
+                Err(refusal) => return self.refuse(refusal),
+            };
         }
-        let raw = match (verdict, held_raw) {
+        let raw = match (verdict, old_raw) {
             (Verdict::Stored, _) => copy_of(put.record)?,
-            (Verdict::Unchanged, Some(held)) => held.clone(),
+            (Verdict::Unchanged, Some(old)) => old.clone(),
             _ => return Ok(verdict),
         };
-        let is_rewritten = held_raw.is_none_or(|held| held.as_bytes() != raw.as_bytes());
+        let is_rewritten = old_raw.is_none_or(|old| old.as_bytes() != raw.as_bytes());
         // Otherwise peers that send copies of an own record could delay its renewal for ever.
-        let due = match &held {
-            Some(held) if held_own.is_some() && put.own.is_none() => held.entry.due.min(put.due),
+        let due = match &old {
+            Some(old) if old_own.is_some() && put.own.is_none() => old.entry.due.min(put.due),
             _ => put.due,
         };
         let source = match own {
             Some(_) => Source::UNKNOWN,
-            None => self.sender(&put, held.as_ref()),
+            None => self.source_for(&put, old.as_ref()),
         };
-        let before = held.map(|held| held.entry);
-        let differs = |held: Entry| {
-            verdict == Verdict::Stored || (held.due, held.own, held.source) != (due, own, source)
-        };
-        if before.is_none_or(differs) {
-            let entry = Entry {
-                expiry: raw.expiry(),
-                due,
-                own,
-                is_tombstone: raw.is_tombstone(),
-                replicas: raw.content().replicas(),
-                length: raw.as_bytes().len() as u64,
-                mark: before
-                    .filter(|_| !is_rewritten)
-                    .map_or_else(|| raw.mark(), |held| held.mark),
-                source,
-            };
-            self.insert(slot, (entry, raw), before, is_rewritten, victims)?;
+        let before = old.map(|old| old.entry);
+        let is_same = |old: Entry| (old.due, old.own, old.source) == (due, own, source);
+        if verdict != Verdict::Stored && before.is_some_and(is_same) {
+            return Ok(verdict);
         }
+        let (length, unchanged) = (raw.as_bytes().len(), before.filter(|_| !is_rewritten));
+        let entry = Entry {
+            expiry: raw.expiry(),
+            due,
+            own,
+            is_tombstone: raw.is_tombstone(),
+            replicas: raw.replicas(),
+            length: length as u64,
+            mark: unchanged.map_or_else(|| raw.mark(), |old| old.mark),
+            source,
+        };
+        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), length)?;
+        for (victim, entry) in victims {
+            match victim.key == slot.key {
+                true => self.eviction_stats.displaced += 1,
+                false => self.eviction_stats.evicted += 1,
+            }
+            self.delete(victim, entry);
+        }
+        self.change(slot, before, Some((entry, raw)), is_rewritten);
         Ok(verdict)
     }
 
@@ -229,22 +225,22 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn remove(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        let Some(held) = self.held(slot)? else {
+        let Some(old) = self.content_of(slot)? else {
             return Ok(false);
         };
         self.check_batch([slot], 0)?;
-        self.delete(*slot, held.entry);
+        self.delete(*slot, old.entry);
         Ok(true)
     }
 
-    /// Removes a record if it is damaged, so that [`Reader::get`] fails with [`StoreError::Corrupt`]; returns whether
-    /// it was. The next comparison with other nodes then restores it.
+    /// Removes a record if it is damaged, that is if [`Reader::get`] fails with [`StoreError::Corrupt`]; returns
+    /// whether it was. The next comparison with other nodes then restores it.
     ///
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn discard(&mut self, slot: &Slot) -> Result<bool, StoreError> {
-        match self.held(slot)? {
-            Some(Held { raw: None, .. }) => self.remove(slot),
+        match self.content_of(slot)? {
+            Some(SlotContent { raw: None, .. }) => self.remove(slot),
             _ => Ok(false),
         }
     }
@@ -255,14 +251,14 @@ impl Store {
     /// # Errors
     /// As for [`put`](Self::put).
     pub fn expire(&mut self, now: UnixTime, limit: usize) -> Result<usize, StoreError> {
-        self.resolve()?;
+        self.resolve_failed_commit()?;
         let limit = match MAX_BATCH_SLOTS - self.changes.len() {
             0 if limit > 0 => return Err(StoreError::BatchFull),
             left => limit.min(left),
         };
         let mut expired = Vec::new();
         for (_, slot) in self.by_expiry.range(..=(now, LAST_SLOT)).take(limit) {
-            let entry = self.changes.get(slot).and_then(Changed::entry);
+            let entry = self.changes.get(slot).and_then(PendingChange::entry);
             expired.extend(entry.map(|entry| (*slot, entry)));
         }
         let committed = self
@@ -289,21 +285,23 @@ impl Store {
     /// Errors of the backend. All changes since the last flush are dropped. If the backend has applied some of them
     /// nevertheless, the next operation detects that.
     pub fn flush(&mut self) -> Result<(), StoreError> {
-        self.resolve()?;
+        self.resolve_failed_commit()?;
         if self.changes.is_empty() {
             return Ok(());
         }
         let committed = self.tables.0.commit(&self.to_commit());
         self.by_expiry.clear();
         self.bytes = 0;
-        let changes = std::mem::take(&mut self.changes).into_iter();
-        match &committed {
-            Ok(()) => self.reindex(changes.map(|(slot, changed)| (slot, changed.before, changed.entry()))),
-            Err(_) => {
-                for (slot, changed) in changes {
-                    self.totals.replace(slot.key, changed.entry(), changed.before);
-                    self.uncertain.insert(slot, changed.before);
-                }
+        let changes = std::mem::take(&mut self.changes);
+        if committed.is_ok() {
+            let mut index = self.shared.index_mut();
+            for (slot, changed) in &changes {
+                index.replace(slot.key, changed.before, changed.entry());
+            }
+        } else {
+            for (slot, changed) in changes {
+                self.totals.replace(slot.key, changed.entry(), changed.before);
+                self.uncertain.insert(slot, changed.before);
             }
         }
         committed
@@ -316,12 +314,12 @@ impl Store {
     pub fn check(&mut self) -> Result<(), StoreError> {
         // No record has this key, as its kind is invalid.
         let write = |value| {
-            let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT]));
+            let (table, key) = (Table::Bodies, Bytes::from_static(&[u8::MAX; SLOT_BYTES]));
             self.tables.0.commit(&[Change { table, key, value }])
         };
         write(Some(vec![0; CHECK_BYTES].into()))?;
         write(None)?;
-        self.resolve()
+        self.resolve_failed_commit()
     }
 
     /// Returns a reader, which always sees the latest flush.
@@ -350,129 +348,78 @@ impl Store {
             let key = slot_to_bytes(slot);
             let (before, after) = (changed.before, changed.entry());
             let expiry = |entry: Entry| (!is_pinned(slot.kind, entry.own)).then_some(entry.expiry);
+            let due = |entry: Entry| entry.due;
             let times = [
                 (Table::ByExpiry, before.and_then(expiry), after.and_then(expiry)),
-                (
-                    Table::ByDue,
-                    before.map(|entry| entry.due),
-                    after.map(|entry| entry.due),
-                ),
+                (Table::ByDue, before.map(due), after.map(due)),
             ];
+            let mut push = |table, key: &[u8], value| {
+                let key = Bytes::copy_from_slice(key);
+                all.push(Change { table, key, value });
+            };
             for (table, before, after) in times.into_iter().filter(|(_, before, after)| before != after) {
-                let mut change = |time, value| {
-                    let key = Bytes::copy_from_slice(&timed_to_bytes(time, &key));
-                    all.push(Change { table, key, value });
-                };
-                before.into_iter().for_each(|time| change(time, None));
-                after
-                    .into_iter()
-                    .for_each(|time| change(time, Some(Bytes::new())));
+                if let Some(time) = before {
+                    push(table, &timed_to_bytes(time, &key), None);
+                }
+                if let Some(time) = after {
+                    push(table, &timed_to_bytes(time, &key), Some(Bytes::new()));
+                }
             }
             if before.is_none() && after.is_none() {
                 continue;
             }
-            let key = Bytes::copy_from_slice(&key);
-            all.push(Change {
-                table: Table::Entries,
-                key: key.clone(),
-                value: after.map(|entry| Bytes::copy_from_slice(&entry.to_bytes())),
-            });
+            push(Table::Entries, &key, after.map(Entry::to_bytes));
             if changed.is_rewritten {
-                all.push(Change {
-                    table: Table::Bodies,
-                    key,
-                    value: changed.after.as_ref().map(|(_, raw)| raw.as_bytes().clone()),
-                });
+                let body = changed.after.as_ref().map(|(_, raw)| raw.as_bytes().clone());
+                push(Table::Bodies, &key, body);
             }
         }
         all
     }
 
-    /// Updates the index, from the previous and the new metadata of each slot.
-    fn reindex(&self, changes: impl Iterator<Item = (Slot, Option<Entry>, Option<Entry>)>) {
-        let mut index = self.shared.index.write().unwrap_or_else(PoisonError::into_inner);
-        for (slot, before, after) in changes {
-            let [before, after] =
-                [before, after].map(|entry| entry.map(|entry| (entry.replicas, entry.mark)));
-            if before != after {
-                if let Some((replicas, mark)) = before {
-                    index.remove(slot.key, replicas, mark);
-                }
-                if let Some((replicas, mark)) = after {
-                    index.insert(slot.key, replicas, mark);
-                }
-            }
-        }
-    }
-
     /// Reads which changes of a failed commit were applied.
-    fn resolve(&mut self) -> Result<(), StoreError> {
+    fn resolve_failed_commit(&mut self) -> Result<(), StoreError> {
         if self.uncertain.is_empty() {
             return Ok(());
         }
         let slots: Vec<Slot> = self.uncertain.keys().copied().collect();
         let entries = self.tables.entries(&slots)?;
-        let changes = std::mem::take(&mut self.uncertain).into_iter().zip(entries);
-        let changes: Vec<_> = changes
-            .map(|((slot, before), after)| (slot, before, after))
-            .collect();
-        for (slot, before, after) in &changes {
-            self.totals.replace(slot.key, *before, *after);
+        let mut index = self.shared.index_mut();
+        for ((slot, before), after) in std::mem::take(&mut self.uncertain).into_iter().zip(entries) {
+            self.totals.replace(slot.key, before, after);
+            index.replace(slot.key, before, after);
         }
-        self.reindex(changes.into_iter());
         Ok(())
     }
 
-    fn held(&mut self, slot: &Slot) -> Result<Option<Held>, StoreError> {
-        self.resolve()?;
+    fn content_of(&mut self, slot: &Slot) -> Result<Option<SlotContent>, StoreError> {
+        self.resolve_failed_commit()?;
         match self.changes.get(slot) {
-            Some(changed) => Ok(changed.after.as_ref().map(|(entry, raw)| Held {
+            Some(changed) => Ok(changed.after.as_ref().map(|(entry, raw)| SlotContent {
                 raw: Some(raw.clone()),
                 entry: *entry,
             })),
             None if !self.shared.may_hold(slot.key) => Ok(None),
-            None => self.tables.held(slot),
+            None => self.tables.content_of(slot),
         }
     }
 
-    /// The slots from `first` to `last`, both included, with the changes since the last flush; `None` for removed
-    /// records. `expected` is the number of slots that the caller is likely to need.
-    fn entries(
-        &self,
-        first: &Slot,
-        last: &Slot,
-        order: Order,
-        expected: usize,
-    ) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
-        let committed = self
-            .tables
-            .entries_in(Bound::Included(first), last, order, expected);
-        let mut committed = committed.peekable();
-        let mut changes = self.changes.range(first..=last);
-        let next_change = move || match order {
-            Order::Ascending => changes.next(),
-            Order::Descending => changes.next_back(),
-        };
-        let mut changes = std::iter::from_fn(next_change).peekable();
+    /// The slots in the range of a scan, with the changes since the last flush; `None` for removed records. The limit
+    /// of the scan is the number of slots that the caller is likely to need.
+    fn entries(&self, scan: Scan) -> impl Iterator<Item = Result<(Slot, Option<Entry>), StoreError>> {
+        let mut committed = self.tables.entries_in(&scan, scan.limit).peekable();
+        let mut changes = self.changes.range(scan.first..=scan.last).peekable();
         std::iter::from_fn(move || {
-            let is_changed = match (committed.peek(), changes.peek()) {
-                (Some(Ok((held, _))), Some((changed, _))) => {
-                    if held == *changed {
-                        // The change replaces the committed entry.
-                        drop(committed.next());
-                        true
-                    } else {
-                        (*changed < held) == (order == Order::Ascending)
-                    }
-                }
-                (committed, _) => committed.is_none(),
+            let change = changes.next_if(|(changed, _)| match committed.peek() {
+                Some(item) => item.as_ref().is_ok_and(|(slot, _)| *changed <= slot),
+                None => true,
+            });
+            let Some((slot, changed)) = change else {
+                return Some(committed.next()?.map(|(slot, entry)| (slot, Some(entry))));
             };
-            match is_changed {
-                true => changes.next().map(|(slot, changed)| Ok((*slot, changed.entry()))),
-                false => committed
-                    .next()
-                    .map(|item| item.map(|(slot, entry)| (slot, Some(entry)))),
-            }
+            // The change replaces the committed entry.
+            committed.next_if(|item| item.as_ref().is_ok_and(|(replaced, _)| replaced == slot));
+            Some(Ok((*slot, changed.entry())))
         })
     }
 
@@ -488,60 +435,35 @@ impl Store {
         }
     }
 
-    /// Inserts a record, and deletes its victims. `held` is the current metadata of the slot.
-    fn insert(
+    /// Changes a slot whose current entry is `old`, until the next flush.
+    fn change(
         &mut self,
         slot: Slot,
-        (entry, raw): (Entry, RawRecord),
-        held: Option<Entry>,
+        old: Option<Entry>,
+        new: Option<(Entry, RawRecord)>,
         is_rewritten: bool,
-        victims: Vec<(Slot, Entry)>,
-    ) -> Result<(), StoreError> {
-        let bytes = raw.as_bytes().len();
-        self.check_batch(victims.iter().map(|(slot, _)| slot).chain([&slot]), bytes)?;
-        for (victim, entry) in victims {
-            self.eviction_stats.note_evicted(victim.key == slot.key);
-            self.delete(victim, entry);
+    ) {
+        let changed = self.changes.entry(slot).or_insert(PendingChange {
+            before: old,
+            after: None,
+            is_rewritten,
+        });
+        changed.is_rewritten |= is_rewritten;
+        if let Some((entry, raw)) = std::mem::replace(&mut changed.after, new) {
+            self.by_expiry.remove(&(entry.expiry, slot));
+            self.bytes -= raw.as_bytes().len();
         }
-        self.totals.replace(slot.key, held, Some(entry));
-        let (before, was_rewritten) = match self.take(&slot) {
-            Some(changed) => (changed.before, changed.is_rewritten),
-            None => (held, false),
-        };
-        self.bytes += bytes;
-        if !is_pinned(slot.kind, entry.own) {
-            self.by_expiry.insert((entry.expiry, slot));
+        if let Some((entry, raw)) = &changed.after {
+            self.bytes += raw.as_bytes().len();
+            if !is_pinned(slot.kind, entry.own) {
+                self.by_expiry.insert((entry.expiry, slot));
+            }
         }
-        let changed = Changed {
-            before,
-            after: Some((entry, raw)),
-            is_rewritten: is_rewritten || was_rewritten,
-        };
-        self.changes.insert(slot, changed);
-        Ok(())
+        self.totals.replace(slot.key, old, changed.entry());
     }
 
     fn delete(&mut self, slot: Slot, entry: Entry) {
-        let before = match self.take(&slot) {
-            Some(changed) => changed.before,
-            None => Some(entry),
-        };
-        self.totals.replace(slot.key, Some(entry), None);
-        let changed = Changed {
-            before,
-            after: None,
-            is_rewritten: true,
-        };
-        self.changes.insert(slot, changed);
-    }
-
-    fn take(&mut self, slot: &Slot) -> Option<Changed> {
-        let changed = self.changes.remove(slot)?;
-        if let Some((entry, raw)) = &changed.after {
-            self.by_expiry.remove(&(entry.expiry, *slot));
-            self.bytes -= raw.as_bytes().len();
-        }
-        Some(changed)
+        self.change(slot, Some(entry), None, true);
     }
 }
 

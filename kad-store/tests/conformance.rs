@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kad_store::conformance::{self, Durability};
-use kad_store::{Backend, Change, MemoryBackend, Order, StoreError, Table};
+use kad_store::{Backend, Change, MemoryBackend, Pair, StoreError, Table};
 
 #[test]
 fn memory_keeps_the_rules() {
@@ -63,11 +63,10 @@ mod remote {
             &self,
             table: Table,
             range: Range<&[u8]>,
-            order: Order,
             limit: usize,
-        ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        ) -> Result<Vec<Pair>, StoreError> {
             self.round_trip().await?;
-            self.backend.range(table, range, order, limit)
+            self.backend.range(table, range, limit)
         }
 
         async fn commit(&self, changes: &[Change]) -> Result<(), StoreError> {
@@ -97,11 +96,9 @@ enum Bug {
     NeverRemoves,
     HasOneTable,
     ComparesAsText,
-    OnlyAscends,
     IncludesTheEnd,
     ExcludesTheStart,
     IgnoresLimits,
-    LimitsBeforeItDescends,
     CutsLargeValues,
     TakesFewChanges,
     RemovesBeforeItReplaces,
@@ -109,17 +106,15 @@ enum Bug {
     ForgetsATable,
 }
 
-const BUGS: [Bug; 15] = [
+const BUGS: [Bug; 13] = [
     Bug::LeavesOutMissingValues,
     Bug::SortsTheKeysOfAGet,
     Bug::NeverRemoves,
     Bug::HasOneTable,
     Bug::ComparesAsText,
-    Bug::OnlyAscends,
     Bug::IncludesTheEnd,
     Bug::ExcludesTheStart,
     Bug::IgnoresLimits,
-    Bug::LimitsBeforeItDescends,
     Bug::CutsLargeValues,
     Bug::TakesFewChanges,
     Bug::RemovesBeforeItReplaces,
@@ -128,14 +123,14 @@ const BUGS: [Bug; 15] = [
 ];
 
 /// A good backend with a bug.
-struct Spoiled {
+struct Faulty {
     backend: Arc<MemoryBackend>,
     bug: Option<Bug>,
     /// What was not committed to the good one yet.
     last: std::sync::Mutex<Vec<Change>>,
 }
 
-impl Spoiled {
+impl Faulty {
     fn has(&self, bug: Bug) -> bool {
         self.bug == Some(bug)
     }
@@ -149,7 +144,7 @@ impl Spoiled {
     }
 }
 
-impl Backend for Spoiled {
+impl Backend for Faulty {
     fn get(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, StoreError> {
         let mut keys = keys.to_vec();
         if self.has(Bug::SortsTheKeysOfAGet) {
@@ -162,30 +157,16 @@ impl Backend for Spoiled {
         Ok(values)
     }
 
-    fn range(
-        &self,
-        table: Table,
-        range: Range<&[u8]>,
-        order: Order,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    fn range(&self, table: Table, range: Range<&[u8]>, limit: usize) -> Result<Vec<Pair>, StoreError> {
         let next = |key: &[u8]| [key, &[0]].concat();
         let (start, end) = (next(range.start), next(range.end));
         let mut found = match self.bug {
-            Some(Bug::IncludesTheEnd) => self.backend.range(table, range.start..&end, order, limit),
+            Some(Bug::IncludesTheEnd) => self.backend.range(table, range.start..&end, limit),
             Some(Bug::ExcludesTheStart) if start[..] < *range.end => {
-                self.backend.range(table, &start..range.end, order, limit)
+                self.backend.range(table, &start..range.end, limit)
             }
-            Some(Bug::OnlyAscends) => self.backend.range(table, range, Order::Ascending, limit),
-            Some(Bug::IgnoresLimits) => self.backend.range(table, range, order, usize::MAX),
-            Some(Bug::LimitsBeforeItDescends) => {
-                let mut found = self.backend.range(table, range, Order::Ascending, limit)?;
-                if order == Order::Descending {
-                    found.reverse();
-                }
-                Ok(found)
-            }
-            _ => self.backend.range(self.table(table), range, order, limit),
+            Some(Bug::IgnoresLimits) => self.backend.range(table, range, usize::MAX),
+            _ => self.backend.range(self.table(table), range, limit),
         }?;
         if self.has(Bug::ComparesAsText) {
             found.sort_by_key(|(key, _)| key.to_ascii_lowercase());
@@ -220,7 +201,7 @@ impl Backend for Spoiled {
     }
 }
 
-impl Drop for Spoiled {
+impl Drop for Faulty {
     fn drop(&mut self) {
         let lost = std::mem::take(&mut *self.last.lock().unwrap());
         let is_lost = |change: &Change| match self.bug {
@@ -240,10 +221,10 @@ impl Drop for Spoiled {
 }
 
 /// Runs the suite and gives what it panicked with.
-fn complaint(bug: Option<Bug>) -> Option<String> {
+fn panic_message(bug: Option<Bug>) -> Option<String> {
     let mut databases: HashMap<String, Arc<MemoryBackend>> = HashMap::new();
     let run = AssertUnwindSafe(|| {
-        conformance::run(Durability::Persistent, |name| Spoiled {
+        conformance::run(Durability::Persistent, |name| Faulty {
             backend: databases.entry(name.to_owned()).or_default().clone(),
             bug,
             last: Default::default(),
@@ -260,12 +241,12 @@ fn complaint(bug: Option<Bug>) -> Option<String> {
 
 #[test]
 fn the_suite_notices_each_planted_bug() {
-    assert_eq!(complaint(None), None, "the wrapper itself breaks nothing");
+    assert_eq!(panic_message(None), None, "the wrapper itself breaks nothing");
     for bug in BUGS {
-        let complaint = complaint(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
+        let panic_message = panic_message(Some(bug)).unwrap_or_else(|| panic!("{bug:?} was not noticed"));
         assert!(
-            complaint.contains("rule") || complaint.contains("a reader panicked"),
-            "{bug:?} was noticed, but not as a broken rule: {complaint}"
+            panic_message.contains("rule") || panic_message.contains("a reader panicked"),
+            "{bug:?} was noticed, but not as a broken rule: {panic_message}"
         );
     }
 }

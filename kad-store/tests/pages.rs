@@ -1,14 +1,14 @@
-//! Pages of providers, as a store answers them: round from any point on, and a fair sample of all.
+//! Pages of providers, as a store answers them: wrapping around from any id, and a fair sample of all.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kad_core::{
     Announcement, FindValue, Found, Key, Keypair, Kind, NetworkId, NodeId, Parameters, Record, Rules,
-    StoreReply, UnixTime, Want,
+    StoreOp, StoreReply, UnixTime, Want,
 };
 use kad_store::answer::{self, Damage};
-use kad_store::{Backend as _, Change, Limits, MemoryBackend, Order, Put, Reader, Scan, Store, Table};
+use kad_store::{Backend as _, Change, Limits, MemoryBackend, Put, Reader, Scan, Store, Table};
 
 const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 const KEY: Key = Key::from_limbs([7, 7, 7, 7]);
@@ -61,9 +61,15 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
         after,
         want: Want::Record,
     };
-    let reply = answer::found(reader, &rules(), &ask, now, |_, damage| {
-        assert_eq!(damage, Damage::Unreadable);
-    });
+    let reply = answer::read(
+        reader,
+        &StoreOp::Get { query: ask },
+        &rules(),
+        now,
+        |_, damage| {
+            assert_eq!(damage, Damage::Unreadable);
+        },
+    );
     let StoreReply::Found { found, next } = reply.unwrap() else {
         panic!("another reply");
     };
@@ -74,8 +80,8 @@ fn page_of(reader: &Reader, after: Option<NodeId>, now: UnixTime) -> (Vec<NodeId
     (found.into_iter().map(id).collect(), next)
 }
 
-/// Numbers that look like chance.
-fn dice() -> impl FnMut() -> u64 {
+/// Pseudorandom numbers.
+fn random() -> impl FnMut() -> u64 {
     let mut state = 1u64;
     move || {
         state = state
@@ -127,7 +133,7 @@ fn a_page_goes_round_from_wherever_it_begins_and_says_whether_there_are_more() {
 
 /// Damages the records of the providers up to one.
 fn damage(backend: &MemoryBackend, up_to: NodeId) {
-    let bodies = backend.range(Table::Bodies, b""..&[u8::MAX; 66], Order::Ascending, usize::MAX);
+    let bodies = backend.range(Table::Bodies, b""..&[u8::MAX; 66], usize::MAX);
     let keys = bodies.unwrap().into_iter().map(|(key, _)| key);
     let damaged = keys.filter(|key| key[33..] <= up_to.to_bytes()[..]);
     let changes = damaged.map(|key| Change {
@@ -151,7 +157,7 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
         .map(|record| record.slot.provider)
         .collect();
     ids.sort_unstable();
-    // All have ended.
+    // All have expired.
     let end = NOW + rules().max_lifetime;
     assert_eq!(page_of(&store.reader(), None, end), (vec![], Some(ids[63])));
     assert_eq!(
@@ -168,10 +174,10 @@ fn a_page_of_which_nothing_is_left_leads_on_to_the_next() {
 #[test]
 fn of_a_thousand_providers_each_is_seen_about_as_often() {
     let store = filled(1000, 4);
-    let mut dice = dice();
+    let mut random = random();
     let mut seen: BTreeMap<NodeId, usize> = BTreeMap::new();
     for _ in 0..1000 {
-        let start = NodeId::from_limbs([dice(), dice(), 0, 0]);
+        let start = NodeId::from_limbs([random(), random(), 0, 0]);
         for id in page(&store, Some(start)).0 {
             *seen.entry(id).or_default() += 1;
         }

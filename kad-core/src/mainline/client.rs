@@ -1,5 +1,6 @@
 //! The client: operations, and the translation between KRPC and the state machine.
 
+use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
@@ -25,7 +26,7 @@ const MAX_OPERATIONS: usize = 32;
 /// Answers of one operation, and addresses that it asks directly. The farthest answer is dropped.
 const MAX_ANSWERS: usize = 32;
 
-/// Queries of one lookup, which needs 20 to 60 unless nodes keep naming nearer ones.
+/// Queries of one lookup, which needs 20 to 60 unless nodes keep returning nearer ones.
 const MAX_LOOKUP_QUERIES: usize = 200;
 
 /// Datagrams that may be sent at once. After that, one may be sent each [`SEND_INTERVAL`].
@@ -33,18 +34,18 @@ const MAX_BURST: u64 = 500;
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Queries outside of lookups are sent again after this time, and end after twice this time.
-const RETRANSMIT_AFTER: Duration = Duration::from_millis(1500);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(1500);
 
 /// Contacts with which a bootstrap is complete, so that a lookup does not depend on a single node.
-const ENOUGH_CONTACTS: usize = 4;
+const BOOTSTRAP_CONTACTS: usize = 4;
 
-/// Nodes named by one responder that a bootstrap tries, so that no single node chooses the contacts.
-const NAMED_PER_RESPONDER: usize = 2;
+/// Nodes returned by one responder that a bootstrap tries, so that no single node chooses the contacts.
+const CONTACTS_PER_RESPONDER: usize = 2;
 
 /// Interval of PINGs to idle contacts. No other node depends on the table of a client.
-const REFRESH: Duration = Duration::from_secs(24 * 3600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Names an operation in [`Output::Finished`].
+/// Identifies an operation in [`Output::Finished`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(u64);
 
@@ -84,7 +85,7 @@ pub struct Answer {
     token: Option<Vec<u8>>,
 }
 
-/// A read-only node of the Mainline DHT in one address family; see the [module](super).
+/// A read-only node of the Mainline DHT in one address family.
 #[derive(Debug)]
 pub struct Client {
     core: Kademlia<SocketAddr>,
@@ -134,19 +135,19 @@ enum Timer {
 
 impl Client {
     /// A client without contacts. It sends only to addresses in `scope`: [`Scope::Global`] for the public DHT, as
-    /// hosters take packets to private addresses for port scans. `secret` must be random, as it makes responses hard
-    /// to forge.
+    /// hosting providers treat packets to private addresses as port scans. `secret` must be random, as it makes
+    /// responses hard to forge.
     #[must_use]
     pub fn new(scope: Scope, secret: [u8; 32], now: Now) -> Self {
         let mut config = Config::for_network(&Parameters {
             k: LOOKUP_RESULTS,
             ..Parameters::default()
         });
-        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH);
+        (config.client_mode, config.stores, config.refresh) = (true, false, REFRESH_INTERVAL);
         let random = Key::from_bytes(*blake3::keyed_hash(&secret, b"id").as_bytes());
         let (id, seed) = (Id::of_key(random), random.to_limbs()[3]);
         Self {
-            core: Kademlia::new(id.to_key().to_node_id(), config.into(), seed, now),
+            core: Kademlia::new(id.to_node_id(), config.into(), seed, now),
             outbox: Outbox::new(),
             scope,
             secret,
@@ -174,7 +175,7 @@ impl Client {
             ..Operation::default()
         };
         let queries = addresses.iter().map(|address| (*address, query.clone()));
-        self.start(now, operation, queries.collect())
+        self.start(now, operation, queries)
     }
 
     /// Looks up the peers of an info hash.
@@ -184,15 +185,12 @@ impl Client {
 
     /// Asks one node for the peers of an info hash.
     pub fn get_peers_from(&mut self, now: Now, node: SocketAddr, info_hash: Id) -> OperationId {
-        self.start(
-            now,
-            Operation::default(),
-            alloc::vec![(node, Query::GetPeers(info_hash))],
-        )
+        let query = Query::GetPeers(info_hash);
+        self.start(now, Operation::default(), [(node, query)])
     }
 
     /// Announces this host as a peer, to the nearest nodes among the `answers` of [`get_peers`](Self::get_peers) in the
-    /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes forget an
+    /// last five minutes. Without a `port`, they take the one that they see, which suits NATs. Nodes drop an
     /// announcement after about half an hour.
     pub fn announce(
         &mut self,
@@ -231,13 +229,10 @@ impl Client {
         let Some(response) = Response::decode(datagram, from) else {
             return;
         };
-        let id = response.transaction;
-        if self
-            .transactions
-            .get(&id)
-            .is_some_and(|transaction| transaction.to == from)
-            && let Some(transaction) = self.transactions.remove(&id)
+        if let Entry::Occupied(entry) = self.transactions.entry(response.transaction)
+            && entry.get().to == from
         {
+            let transaction = entry.remove();
             self.on_response(now, &transaction, response);
             self.advance(now);
         }
@@ -249,11 +244,11 @@ impl Client {
             |_: &_, transaction: &mut Transaction| transaction.due().is_some_and(|due| due <= now.monotonic);
         for (id, mut transaction) in self.transactions.extract_if(.., is_due).collect::<Vec<_>>() {
             if let Timer::Retransmit(_) = transaction.timer {
-                transaction.timer = Timer::Expire(now.monotonic + RETRANSMIT_AFTER);
+                transaction.timer = Timer::Expire(now.monotonic + RETRANSMIT_DELAY);
                 self.transmit(now, id, transaction);
             }
         }
-        self.core.handle(now, Input::Timeout, &mut self.outbox);
+        self.handle(now, Input::Timeout);
         self.advance(now);
     }
 
@@ -274,7 +269,7 @@ impl Client {
             lookup: Some(query),
             ..Operation::default()
         };
-        self.start(now, operation, Vec::new())
+        self.start(now, operation, [])
     }
 
     /// Starts an operation, and sends its queries to single nodes.
@@ -282,20 +277,18 @@ impl Client {
         &mut self,
         now: Now,
         mut operation: Operation,
-        queries: Vec<(SocketAddr, Query)>,
+        queries: impl IntoIterator<Item = (SocketAddr, Query)>,
     ) -> OperationId {
         self.counter += 1;
         let id = OperationId(self.counter);
         if self.operations.len() < MAX_OPERATIONS {
-            if let Some(target) = operation.target() {
-                let command = Command::FindNode {
-                    target: target.to_key(),
-                };
-                operation
-                    .queries
-                    .push(self.core.query(now, command, &mut self.outbox));
+            if let Some(target) = operation.target().map(Id::to_key) {
+                let query = self
+                    .core
+                    .query(now, Command::FindNode { target }, &mut self.outbox);
+                operation.queries.push(query);
             }
-            let timer = Timer::Retransmit(now.monotonic + RETRANSMIT_AFTER);
+            let timer = Timer::Retransmit(now.monotonic + RETRANSMIT_DELAY);
             for (to, query) in queries.into_iter().take(MAX_ANSWERS) {
                 self.send(now, to, query, Some(id), timer);
             }
@@ -303,6 +296,10 @@ impl Client {
         self.operations.insert(id, operation);
         self.advance(now);
         id
+    }
+
+    fn handle(&mut self, now: Now, input: Input<SocketAddr>) {
+        self.core.handle(now, input, &mut self.outbox);
     }
 
     /// Carries out the outputs of the state machine, and ends the operations that are complete.
@@ -317,8 +314,7 @@ impl Client {
                 }
                 crate::Output::Store { id, .. } => {
                     let reply = StoreReply::Failed;
-                    self.core
-                        .handle(now, Input::Store { id, reply }, &mut self.outbox);
+                    self.handle(now, Input::Store { id, reply });
                 }
                 crate::Output::Event(event) => {
                     let ended = event.ended().map(|ended| ended.query);
@@ -329,7 +325,7 @@ impl Client {
                 crate::Output::Deadline(_) | crate::Output::Response { .. } => {}
             }
         }
-        let has_contacts = self.contacts().nth(ENOUGH_CONTACTS - 1).is_some();
+        let has_contacts = self.contacts().nth(BOOTSTRAP_CONTACTS - 1).is_some();
         let is_complete = |id: &OperationId, operation: &mut Operation| {
             let is_awaited = |sent: &Transaction| sent.operation == Some(*id) && sent.due().is_some();
             operation.queries.is_empty() && !self.transactions.values().any(is_awaited)
@@ -337,7 +333,10 @@ impl Client {
         };
         for (id, Operation { answers, .. }) in self.operations.extract_if(.., is_complete).collect::<Vec<_>>()
         {
-            self.update_id(&answers);
+            // Some nodes refuse ids that do not belong to the external address (BEP 42).
+            if let Some(address) = Answer::observed_by_most(&answers) {
+                self.id = self.id.for_address(address.ip());
+            }
             self.outputs.push_back(Output::Finished { id, answers });
         }
     }
@@ -348,12 +347,9 @@ impl Client {
         let (query, operation) = match *request {
             Request::Ping => (Some(Query::Ping), None),
             Request::FindNode { target, .. } => {
-                let target = Id::of_key(target);
-                match self
-                    .operations
-                    .iter_mut()
-                    .find(|(_, one)| one.target() == Some(target))
-                {
+                let target = Some(Id::of_key(target));
+                let mut operations = self.operations.iter_mut();
+                match operations.find(|(_, operation)| operation.target() == target) {
                     Some((id, operation)) => {
                         operation.sent += 1;
                         let query = operation.lookup.clone();
@@ -368,8 +364,7 @@ impl Client {
         let timer = Timer::Core(id, Id::of_key(to.id.to_key()));
         if !query.is_some_and(|query| self.send(now, to.address, query, operation, timer)) {
             let failure = Failure::Local;
-            self.core
-                .handle(now, Input::Failure { id, failure }, &mut self.outbox);
+            self.handle(now, Input::Failure { id, failure });
         }
     }
 
@@ -424,31 +419,27 @@ impl Client {
         response.peers.retain(is_usable);
         response.peers.sort_unstable();
         response.peers.dedup();
-        // Otherwise a host could name itself under ever nearer ids, with made-up nodes each time.
+        // Otherwise a host could return itself under ever nearer ids, with made-up nodes each time.
         let operation = transaction.operation.and_then(|id| self.operations.get(&id));
         let has_answered = operation.is_some_and(|operation| operation.answer_of(from).is_some());
         let mut closer: Vec<Contact<SocketAddr>> = Vec::new();
-        for &(id, address) in response
-            .nodes
-            .iter()
-            .filter(|(_, address)| !has_answered && is_usable(address))
-        {
-            if !closer.iter().any(|other| is_same_host(other.address, address)) {
-                closer.push(Contact::new(id.to_key().to_node_id(), address));
+        for &(id, address) in response.nodes.iter().filter(|_| !has_answered) {
+            if is_usable(&address) && !closer.iter().any(|other| is_same_host(other.address, address)) {
+                closer.push(Contact::new(id.to_node_id(), address));
             }
         }
         let mut pings = Vec::new();
         if let Timer::Core(request, expected) = transaction.timer {
             let input = transaction.input(now, request, expected, response.id, closer);
             let is_valid = matches!(input, Input::Response { .. });
-            self.core.handle(now, input, &mut self.outbox);
+            self.handle(now, input);
             if !is_valid {
                 return;
             }
         } else if let (Query::FindNode(_), Some(id)) = (&transaction.query, response.id) {
             // Only the state machine adds contacts, once they have answered it.
-            closer.truncate(NAMED_PER_RESPONDER);
-            closer.push(Contact::new(id.to_key().to_node_id(), from));
+            closer.truncate(CONTACTS_PER_RESPONDER);
+            closer.push(Contact::new(id.to_node_id(), from));
             let ping = |contact| self.core.query(now, Command::Ping { contact }, &mut self.outbox);
             pings.extend(closer.into_iter().map(ping));
         }
@@ -467,13 +458,6 @@ impl Client {
                 operation.add(answer.clone(), transaction.query.target());
                 operation.queries.append(&mut pings);
             }
-        }
-    }
-
-    /// Takes the id that belongs to the external address (BEP 42), as some nodes refuse other ones.
-    fn update_id(&mut self, answers: &[Answer]) {
-        if let Some(address) = Answer::observed_by_most(answers) {
-            self.id = self.id.for_address(address.ip());
         }
     }
 }
@@ -552,7 +536,7 @@ impl Transaction {
     }
 }
 
-/// The queries that write to the nearest nodes that gave a token; a node without room gives none. Ids can be chosen
+/// The queries that write to the nearest nodes that gave a token; a full node gives none. Ids can be chosen
 /// freely, so the nearest nodes whose ids belong to their addresses get the write too.
 fn writes(answers: &[Answer], query: impl Fn(Vec<u8>) -> Query) -> Vec<(SocketAddr, Query)> {
     let (mut queries, mut valid) = (Vec::new(), 0);

@@ -10,22 +10,26 @@ use super::{Kind, RawRecord, Record, RecordError};
 /// the one that expires later. So concurrent writers end with the same value on all nodes.
 #[must_use]
 pub fn precedence(a: &RawRecord, b: &RawRecord) -> Ordering {
-    let tombstone = |raw: &RawRecord| raw.signed().is_some_and(|signed| signed.tombstone);
-    (a.seq(), tombstone(a), a.value(), a.expiry()).cmp(&(b.seq(), tombstone(b), b.value(), b.expiry()))
+    (a.seq(), a.is_tombstone(), a.value(), a.expiry()).cmp(&(
+        b.seq(),
+        b.is_tombstone(),
+        b.value(),
+        b.expiry(),
+    ))
 }
 
 /// The verdict of a store on an incoming record, given the record in its slot. A store applies it within the same
 /// transaction as the write.
 ///
-/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version is no sign
-/// of another writer: the holder has missed a write, or has joined since.
+/// A compare-and-swap fails only where a later version than the `expected` one is held. An earlier version does not
+/// indicate another writer: the holder has missed a write, or has joined since.
 #[must_use]
-pub fn judge(held: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
-    let current = held.map_or(0, RawRecord::seq);
+pub fn judge(stored: Option<&RawRecord>, incoming: &Record, expected: Option<u64>) -> Verdict {
+    let current = stored.map_or(0, RawRecord::seq);
     if expected.is_some_and(|expected| expected < current) {
         return Verdict::Conflict { current };
     }
-    match held.map(|held| precedence(incoming.as_raw(), held)) {
+    match stored.map(|stored| precedence(incoming.as_raw(), stored)) {
         None | Some(Ordering::Greater) => Verdict::Stored,
         Some(Ordering::Equal) => Verdict::Unchanged,
         Some(Ordering::Less) if incoming.kind() == Kind::Immutable => Verdict::Unchanged,
@@ -74,7 +78,7 @@ impl Verdict {
         matches!(self, Self::Stored | Self::Unchanged)
     }
 
-    /// Whether the node declines to hold records under this key, so that the next nearest node takes its place.
+    /// Whether the node declines to hold records under this key, so that the next nearest node stores them instead.
     #[must_use]
     pub const fn declines_key(&self) -> bool {
         matches!(self, Self::NotNear | Self::StoresNothing)

@@ -1,30 +1,31 @@
-//! Many small lists in one array.
+//! The entries of all buckets in one array.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use crate::ID_BITS;
+use super::entry::TableEntry;
+use crate::{ID_BITS, NodeId};
 
-/// Lists for the buckets 0 to 255 that have something in them, one after another in one array.
+/// The non-empty buckets among 0 to 255, one after another in one array.
 ///
-/// A bitmap says which exist; the place of a bucket's bounds among all is the number of bits set below its own. An
-/// empty one owns no memory, and a full one none that it does not use: growth is by a few places, not by doubling.
+/// A bitmap says which exist; the number of bits set below that of a bucket is its index in `ends`. An empty bucket
+/// takes no memory, and the arrays grow by [`GROWTH_STEP`] items instead of doubling.
 #[derive(Debug, Clone)]
-pub(super) struct Buckets<T> {
+pub(super) struct Buckets<A> {
     exists: [u64; 4],
     /// Where each existing bucket ends, in the order of their indexes.
     ends: Vec<u16>,
-    items: Vec<T>,
+    items: Vec<TableEntry<A>>,
 }
 
-/// Places by which an array that is full grows.
-const GROWTH: usize = 8;
+/// Items by which a full array grows.
+const GROWTH_STEP: usize = 8;
 
-/// Items of all buckets together, because their places are counted in 16 bits. Two hundred times what a network of a
-/// million nodes fills with buckets of 20.
+/// The most items of all buckets together, whose positions have 16 bits. A network of a million nodes fills
+/// 1/200 of that with buckets of 20.
 pub(super) const MAX_ITEMS: usize = 65_535;
 
-impl<T> Buckets<T> {
+impl<A> Buckets<A> {
     pub(super) const fn new() -> Self {
         Self {
             exists: [0; 4],
@@ -42,12 +43,9 @@ impl<T> Buckets<T> {
         self.items.len() >= MAX_ITEMS
     }
 
-    pub(super) fn iter(&self) -> core::slice::Iter<'_, T> {
-        self.items.iter()
-    }
-
-    pub(super) fn at(&self, place: usize) -> &T {
-        &self.items[place]
+    /// The items of all buckets.
+    pub(super) fn all(&self) -> &[TableEntry<A>] {
+        &self.items
     }
 
     pub(super) const fn exists(&self, index: u32) -> bool {
@@ -64,16 +62,16 @@ impl<T> Buckets<T> {
         Some(64 * word as u32 + 63 - self.exists[word].leading_zeros())
     }
 
-    pub(super) fn bucket(&self, index: u32) -> &[T] {
+    pub(super) fn bucket(&self, index: u32) -> &[TableEntry<A>] {
         &self.items[self.range(index)]
     }
 
-    pub(super) fn bucket_mut(&mut self, index: u32) -> &mut [T] {
+    pub(super) fn bucket_mut(&mut self, index: u32) -> &mut [TableEntry<A>] {
         let range = self.range(index);
         &mut self.items[range]
     }
 
-    /// Where the items of a bucket lie; an empty range for one that does not exist.
+    /// The positions of the items of a bucket; an empty range for one that does not exist.
     pub(super) fn range(&self, index: u32) -> Range<usize> {
         let rank = self.rank(index);
         let start = rank
@@ -85,74 +83,60 @@ impl<T> Buckets<T> {
         }
     }
 
-    pub(super) fn push(&mut self, index: u32, item: T) {
+    pub(super) fn push(&mut self, index: u32, item: TableEntry<A>) {
         self.insert_at(index, self.range(index).end, item);
     }
 
-    /// Inserts behind the first items for which `before` holds.
-    pub(super) fn insert_sorted(&mut self, index: u32, item: T, before: impl FnMut(&T) -> bool) {
-        let place = self.range(index).start + self.bucket(index).partition_point(before);
-        self.insert_at(index, place, item);
+    /// Inserts an entry after those that were seen no later.
+    pub(super) fn insert_sorted(&mut self, index: u32, item: TableEntry<A>) {
+        let before = self
+            .bucket(index)
+            .partition_point(|other| other.last_seen <= item.last_seen);
+        self.insert_at(index, self.range(index).start + before, item);
     }
 
-    pub(super) fn remove_first(&mut self, index: u32) {
-        let range = self.range(index);
-        if !range.is_empty() {
-            self.remove_at(index, range.start);
-        }
+    /// The position of a contact in its bucket.
+    pub(super) fn position(&self, index: u32, id: NodeId) -> Option<usize> {
+        self.bucket(index).iter().position(|item| item.contact.id == id)
     }
 
-    /// Takes out the item at a place within a bucket and puts another one at the bucket's end.
-    pub(super) fn replace(&mut self, index: u32, place: usize, item: T) -> Option<T> {
-        let bucket = self.bucket_mut(index).get_mut(place..)?;
-        bucket.rotate_left(1);
-        bucket.last_mut().map(|last| core::mem::replace(last, item))
+    pub(super) fn get(&self, index: u32, id: NodeId) -> Option<&TableEntry<A>> {
+        self.bucket(index).iter().find(|item| item.contact.id == id)
     }
 
-    /// Removes the first item for which `is` holds.
-    pub(super) fn take_where(&mut self, index: u32, is: impl FnMut(&T) -> bool) -> Option<T> {
-        let place = self.bucket(index).iter().position(is)?;
-        Some(self.remove_at(index, self.range(index).start + place))
-    }
-
-    fn insert_at(&mut self, index: u32, place: usize, item: T) {
-        assert!(index < ID_BITS, "callers pass the bucket of another id");
-        let rank = self.rank(index);
-        if !self.exists(index) {
-            let end = self.range(index).end as u16;
-            if self.ends.len() == self.ends.capacity() {
-                self.ends.reserve_exact(GROWTH);
-            }
-            self.ends.insert(rank, end);
-            self.exists[(index / 64) as usize] |= 1 << (index % 64);
-        }
-        if self.items.len() == self.items.capacity() {
-            self.items.reserve_exact(GROWTH);
-        }
-        self.items.insert(place, item);
-        self.ends[rank..].iter_mut().for_each(|end| *end += 1);
-    }
-
-    fn remove_at(&mut self, index: u32, place: usize) -> T {
-        let rank = self.rank(index);
-        let item = self.items.remove(place);
+    pub(super) fn remove(&mut self, index: u32, id: NodeId) -> Option<TableEntry<A>> {
+        let (rank, position) = (self.rank(index), self.position(index, id)?);
+        let item = self.items.remove(self.range(index).start + position);
         self.ends[rank..].iter_mut().for_each(|end| *end -= 1);
         if self.range(index).is_empty() {
             self.ends.remove(rank);
             self.exists[(index / 64) as usize] &= !(1 << (index % 64));
         }
-        item
+        Some(item)
+    }
+
+    fn insert_at(&mut self, index: u32, position: usize, item: TableEntry<A>) {
+        assert!(index < ID_BITS, "callers pass the bucket of another id");
+        let rank = self.rank(index);
+        if !self.exists(index) {
+            let end = self.range(index).end as u16;
+            if self.ends.len() == self.ends.capacity() {
+                self.ends.reserve_exact(GROWTH_STEP);
+            }
+            self.ends.insert(rank, end);
+            self.exists[(index / 64) as usize] |= 1 << (index % 64);
+        }
+        if self.items.len() == self.items.capacity() {
+            self.items.reserve_exact(GROWTH_STEP);
+        }
+        self.items.insert(position, item);
+        self.ends[rank..].iter_mut().for_each(|end| *end += 1);
     }
 
     /// How many buckets exist before this one.
-    const fn rank(&self, index: u32) -> usize {
-        let mut rank = 0;
-        let mut word = 0;
-        while word < (index / 64) as usize {
-            rank += self.exists[word].count_ones();
-            word += 1;
-        }
-        let below = (1u64 << (index % 64)) - 1;
-        (rank + (self.exists[word] & below).count_ones()) as usize
+    fn rank(&self, index: u32) -> usize {
+        let (word, below) = ((index / 64) as usize, (1u64 << (index % 64)) - 1);
+        let before: u32 = self.exists[..word].iter().map(|bits| bits.count_ones()).sum();
+        (before + (self.exists[word] & below).count_ones()) as usize
     }
 }

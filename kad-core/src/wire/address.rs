@@ -26,7 +26,7 @@ pub const MAX_SOCKETS: usize = 4;
 pub const SMALLEST_SOCKET: usize = 1 + 4 + 1;
 
 /// First port above the system ports (RFC 6335), on which nodes do not run.
-const FIRST_FREE_PORT: u16 = 1024;
+const FIRST_USER_PORT: u16 = 1024;
 
 /// An address that messages can carry.
 ///
@@ -87,8 +87,8 @@ impl Scope {
             Self::Global => is_global(socket),
             Self::Any => {
                 let ip = socket.ip().to_canonical();
-                let to_many = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
-                socket.port() != 0 && !ip.is_unspecified() && !to_many
+                let is_group = ip.is_multicast() || ip == IpAddr::V4(Ipv4Addr::BROADCAST);
+                socket.port() != 0 && !ip.is_unspecified() && !is_group
             }
         }
     }
@@ -144,13 +144,10 @@ pub fn read_socket(body: &mut BodyReader<'_>) -> Result<SocketAddr, DecodeError>
 /// Writes an address that consists of IP sockets.
 ///
 /// # Errors
-/// [`EncodeError::TooManySockets`].
+/// If there are more than [`MAX_SOCKETS`].
 pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<(), EncodeError> {
-    if sockets.len() > MAX_SOCKETS {
-        return Err(EncodeError::TooManySockets);
-    }
-    body.count(sockets.len())?;
-    sockets.iter().try_for_each(|&socket| write_socket(body, socket))
+    let write = |body: &mut BodyWriter, socket: &SocketAddr| write_socket(body, *socket);
+    body.list("sockets", MAX_SOCKETS, sockets, write)
 }
 
 /// Reads what [`write_sockets`] wrote, without the sockets outside of the scope.
@@ -158,13 +155,9 @@ pub fn write_sockets(body: &mut BodyWriter, sockets: &[SocketAddr]) -> Result<()
 /// # Errors
 /// If the bytes are not a list of at most [`MAX_SOCKETS`] sockets.
 pub fn read_sockets(body: &mut BodyReader<'_>, scope: Scope) -> Result<Vec<SocketAddr>, DecodeError> {
-    let mut sockets = Vec::new();
-    for _ in 0..body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)? {
-        let socket = read_socket(body)?;
-        if scope == Scope::Any || is_global(socket) {
-            sockets.push(socket);
-        }
-    }
+    let count = body.count("sockets", MAX_SOCKETS, SMALLEST_SOCKET)?;
+    let mut sockets = body.elements(count, read_socket)?;
+    sockets.retain(|&socket| scope == Scope::Any || is_global(socket));
     Ok(sockets)
 }
 
@@ -193,7 +186,7 @@ pub(super) fn read<A: EncodeAddress>(
 
 /// Whether any internet host can reach this address: it is not special (RFC 6890), and the port is not a system port.
 fn is_global(socket: SocketAddr) -> bool {
-    if socket.port() < FIRST_FREE_PORT {
+    if socket.port() < FIRST_USER_PORT {
         return false;
     }
     match socket.ip().to_canonical() {

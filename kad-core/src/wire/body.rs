@@ -26,9 +26,9 @@ const CONFIG: Config = bincode::config::standard().with_limit::<MAX_FRAME>();
 /// The header of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
-    /// What the message is.
+    /// The kind of message.
     pub kind: u8,
-    /// Its flags; all that a receiver must understand are known.
+    /// The flags. None of them is an unknown mandatory one.
     pub flags: u8,
 }
 
@@ -53,21 +53,21 @@ pub fn open(frame: &Bytes) -> Result<(Header, BodyReader<'_>), DecodeError> {
 }
 
 /// Reads a body from start to end.
-pub struct BodyReader<'a>(DecoderImpl<Rest<'a>, Config, ()>);
+pub struct BodyReader<'a>(DecoderImpl<Unread<'a>, Config, ()>);
 
 impl<'a> BodyReader<'a> {
     /// A reader of these bytes.
     #[must_use]
     pub fn new(body: &'a [u8]) -> Self {
-        Self(DecoderImpl::new(Rest(body), CONFIG, ()))
+        Self(DecoderImpl::new(Unread(body), CONFIG, ()))
     }
 
-    /// Reads a byte, an integer, a fixed array, an option of these, or a struct that derives bincode's `Decode`.
+    /// Reads a byte, an integer, a fixed array, an option of these, or a tuple or struct that has bincode's `Decode`.
     ///
     /// # Errors
     /// If the bytes are not such a value.
     pub fn value<T: Decode<()>>(&mut self) -> Result<T, DecodeError> {
-        T::decode(&mut self.0).map_err(refusal)
+        T::decode(&mut self.0).map_err(decode_error)
     }
 
     /// Reads a byte string without copying it.
@@ -75,21 +75,34 @@ impl<'a> BodyReader<'a> {
     /// # Errors
     /// If it is longer than the body.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
-        BorrowDecode::borrow_decode(&mut self.0).map_err(refusal)
+        BorrowDecode::borrow_decode(&mut self.0).map_err(decode_error)
     }
 
-    /// Reads the length of a list. Each element has at least `smallest` bytes.
+    /// Reads the length of a list whose elements have at least `min_size` bytes each.
     ///
     /// # Errors
-    /// If there are more than `most` elements, or more than fit into the body; `name` is for the message.
-    pub fn count(&mut self, name: &'static str, most: usize, smallest: usize) -> Result<usize, DecodeError> {
+    /// If there are more than `max` elements, or more than fit into the body. `name` appears in the error.
+    pub fn count(&mut self, name: &'static str, max: usize, min_size: usize) -> Result<usize, DecodeError> {
         let count = self.value::<u64>()?;
-        let count = usize::try_from(count).ok().filter(|&count| count <= most);
+        let count = usize::try_from(count).ok().filter(|&count| count <= max);
         let count = count.ok_or(DecodeError::TooManyElements(name))?;
-        match count * smallest > self.remaining() {
+        match count * min_size > self.remaining() {
             true => Err(DecodeError::Truncated),
             false => Ok(count),
         }
+    }
+
+    /// Reads `count` elements, a number that [`count`](Self::count) has checked.
+    pub(super) fn elements<T>(
+        &mut self,
+        count: usize,
+        mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let mut elements = Vec::with_capacity(count);
+        for _ in 0..count {
+            elements.push(read(self)?);
+        }
+        Ok(elements)
     }
 
     /// Skips all extensions and checks that no bytes follow.
@@ -189,6 +202,21 @@ impl BodyWriter {
         self.value(&(count as u64))
     }
 
+    /// Writes a list of at most `max` elements. `name` appears in the error.
+    pub(super) fn list<T>(
+        &mut self,
+        name: &'static str,
+        max: usize,
+        elements: &[T],
+        mut write: impl FnMut(&mut Self, &T) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeError> {
+        if elements.len() > max {
+            return Err(EncodeError::TooManyElements(name));
+        }
+        self.count(elements.len())?;
+        elements.iter().try_for_each(|element| write(self, element))
+    }
+
     /// Ends the frame without extensions.
     ///
     /// # Errors
@@ -212,9 +240,9 @@ impl BodyWriter {
 }
 
 /// The unread part of a body.
-struct Rest<'a>(&'a [u8]);
+struct Unread<'a>(&'a [u8]);
 
-impl Reader for Rest<'_> {
+impl Reader for Unread<'_> {
     #[inline]
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), bincode::error::DecodeError> {
         bytes.copy_from_slice(self.take_bytes(bytes.len())?);
@@ -232,7 +260,7 @@ impl Reader for Rest<'_> {
     }
 }
 
-impl<'a> BorrowReader<'a> for Rest<'a> {
+impl<'a> BorrowReader<'a> for Unread<'a> {
     #[inline]
     fn take_bytes(&mut self, length: usize) -> Result<&'a [u8], bincode::error::DecodeError> {
         let Some((taken, rest)) = self.0.split_at_checked(length) else {
@@ -244,8 +272,8 @@ impl<'a> BorrowReader<'a> for Rest<'a> {
     }
 }
 
-/// Capacity beyond a large value.
-const SPARE: usize = 64;
+/// Capacity reserved after a large value, for the fields that follow it.
+const SPARE_BYTES: usize = 64;
 
 /// A buffer that refuses to exceed [`MAX_FRAME`].
 struct Frame(Vec<u8>);
@@ -258,7 +286,7 @@ impl Writer for Frame {
         }
         if self.0.capacity() - self.0.len() < bytes.len() {
             // The fields behind a large record must not make the buffer twice as large.
-            self.0.reserve(bytes.len() + SPARE);
+            self.0.reserve(bytes.len() + SPARE_BYTES);
         }
         self.0.extend_from_slice(bytes);
         Ok(())
@@ -267,7 +295,7 @@ impl Writer for Frame {
 
 /// A value beyond the limit cannot fit into the frame, so the frame counts as truncated.
 #[cold]
-fn refusal(error: bincode::error::DecodeError) -> DecodeError {
+fn decode_error(error: bincode::error::DecodeError) -> DecodeError {
     use bincode::error::DecodeError as Inner;
     match error {
         Inner::UnexpectedEnd { .. } | Inner::LimitExceeded => DecodeError::Truncated,

@@ -5,6 +5,7 @@
 //! ```
 
 use alloc::vec::Vec;
+use core::sync::atomic::Ordering;
 
 use super::body::{BodyReader, BodyWriter};
 use super::{Codec, DecodeError, EncodeAddress, EncodeError, Scope, address};
@@ -42,13 +43,7 @@ pub(super) fn write<A: EncodeAddress>(
     body: &mut BodyWriter,
     contacts: &[Contact<A>],
 ) -> Result<(), EncodeError> {
-    if contacts.len() > MAX_CLOSER {
-        return Err(EncodeError::TooManyContacts);
-    }
-    body.count(contacts.len())?;
-    contacts
-        .iter()
-        .try_for_each(|contact| write_contact(body, contact))
+    body.list("contacts", MAX_CLOSER, contacts, write_contact)
 }
 
 /// Reads contacts, and drops and counts those without an address in scope.
@@ -61,7 +56,9 @@ pub(super) fn read<A: EncodeAddress>(
     for _ in 0..count {
         contacts.extend(read_contact(body, codec.scope)?);
     }
-    codec.count_dropped(count - contacts.len());
+    if contacts.len() < count {
+        codec.dropped.fetch_add(count - contacts.len(), Ordering::Relaxed);
+    }
     Ok(contacts)
 }
 

@@ -220,7 +220,7 @@ impl Policy {
                 found.retain(|found| !matches!(found, Found::Record(record) if denied.has_record(record)));
             }
             StoreReply::Fetched { records, .. } => records.retain(|record| !denied.has_record(record)),
-            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), due.raw())),
+            StoreReply::Due(due) => due.retain(|due| !denied.has(due.record.key(), &due.record)),
             // Do not fetch refused records again.
             StoreReply::Missing(marks) => {
                 let refused = self.refused();

@@ -1,6 +1,6 @@
-//! The two times of a record: when it ends, and when it is due.
+//! The two times of a record: when it expires, and when it is due.
 
-use kad_core::{Due, Duration, Prefix, StoreReply, Verdict};
+use kad_core::{Due, Duration, Prefix, StoreOp, StoreReply, Verdict};
 use kad_store::answer;
 
 use super::samples::{DAY, NOW, Samples, at};
@@ -34,7 +34,7 @@ pub(super) fn expiry(samples: &Samples, open: Open<'_>) {
         );
     }
     same(&store.usage().records, &15, "what expired is not counted");
-    // A longer life moves a record in the index; a removal takes it out.
+    // A longer lifetime moves a record in the index; a removal takes it out.
     let renewed = &records[15]; // at(1005)
     let put = samples.immutable(&15u64.to_be_bytes(), at(5000));
     same(&store.put(&put), &Verdict::Stored, "a longer life is stored");
@@ -154,7 +154,13 @@ pub(super) fn renewal(samples: &Samples, open: Open<'_>) {
             limit: 10,
             own: true,
         };
-        let reply = answer::due(&store.0.reader(), samples.rules(), &ask, now, |_, _| {});
+        let reply = answer::read(
+            &store.0.reader(),
+            &StoreOp::Due(ask),
+            samples.rules(),
+            now,
+            |_, _| {},
+        );
         let Ok(StoreReply::Due(due)) = reply else {
             panic!("{reply:?}");
         };

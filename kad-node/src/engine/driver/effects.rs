@@ -111,11 +111,11 @@ impl<T: Transport> Driver<T> {
                 let is_queued = storage.expire(now, limit, self.on_written(id));
                 (!is_queued).then_some(StoreReply::Failed)
             }
-            StoreOp::Due(query) => {
+            StoreOp::Due(_) => {
                 let (reader, on_damage, keypair) =
                     (reader.clone(), self.on_damage(), self.parts.keypair.clone());
                 self.read(id, None, move || {
-                    let mut reply = answer::due(&reader, &rules, &query, now.unix, on_damage)?;
+                    let mut reply = answer::read(&reader, &op, &rules, now.unix, on_damage)?;
                     if let StoreReply::Due(records) = &mut reply {
                         for due in records {
                             renew(due, &keypair, &rules, now.unix);

@@ -1,4 +1,4 @@
-//! What a full store gives up, and what it costs to find it.
+//! Which records a full store evicts, and the cost of finding them.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::AtomicUsize;
@@ -11,7 +11,7 @@ const ALICE: Source = Source::new(1);
 const BOB: Source = Source::new(2);
 
 /// A provider record, which can be placed at any key.
-fn lying_at(key: Key) -> Record {
+fn provider_at(key: Key) -> Record {
     let parameters = Parameters::default();
     let rules = Rules::new(NetworkId::new("batch", &parameters), &parameters);
     let announcement = Announcement {
@@ -62,7 +62,7 @@ fn bytes<'a>(records: impl IntoIterator<Item = &'a (Record, Source)>) -> u64 {
 fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
     let node = NodeId::default();
     let held: Vec<_> = (0..1500)
-        .map(|nth| (lying_at(far_from(node, nth)), ALICE))
+        .map(|nth| (provider_at(far_from(node, nth)), ALICE))
         .collect();
     let limits = Limits {
         max_records: 300,
@@ -75,7 +75,7 @@ fn records_removed_since_the_last_flush_cost_at_most_one_flush() {
     for slot in &slots[..1200] {
         assert!(store.remove(slot).unwrap());
     }
-    let newcomer = lying_at(node.to_key());
+    let newcomer = provider_at(node.to_key());
     assert!(matches!(
         store.put(from(&newcomer, BOB)),
         Err(StoreError::BatchFull)
@@ -90,7 +90,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let newcomer = record(1000, 60_000);
     let node = newcomer.key().to_node_id();
     let large = (0..10).map(|number| (record(number, 60_000), ALICE));
-    let small = (0..100).map(|nth| (lying_at(far_from(node, nth)), BOB));
+    let small = (0..100).map(|nth| (provider_at(far_from(node, nth)), BOB));
     let records: Vec<_> = large.chain(small).collect();
     let base = holding(&records);
     let room = bytes(&records);
@@ -102,7 +102,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
     let mut store = opened(limits, &base);
     assert_eq!(store.put(put(&newcomer)).unwrap(), Verdict::Stored);
     assert_eq!(store.usage().records, 110, "one large record has gone");
-    // The place that one more record takes is left by a small one as well, and the bytes by the large.
+    // Evicting a small record frees a slot, and evicting the large one the bytes.
     let limits = Limits {
         max_records: 110,
         ..limits
@@ -119,7 +119,7 @@ fn a_large_record_fits_although_the_farthest_records_are_small() {
 #[test]
 fn a_put_evicts_the_maximum_number_of_records_if_that_suffices() {
     let small = record(0, 8);
-    // The largest value that fits into their place.
+    // The largest value that fits into their bytes.
     let header = small.as_bytes().len() - 8;
     let most = MAX_EVICTED * small.as_bytes().len() - header;
     let held = MAX_EVICTED as u64 + 16;
@@ -216,7 +216,7 @@ fn left_of_honest(hostile: impl Fn(u8) -> IpAddr) -> Vec<u64> {
     let mut send = |source: Source, distance: u64| {
         number += 1;
         let key = Key::from_limbs([distance + number, 0, 0, 0]);
-        store.put(from(&lying_at(key), source)).unwrap();
+        store.put(from(&provider_at(key), source)).unwrap();
     };
     for n in 0..600u16 {
         send(honest((n % 30) as u8), 1 << 60);
