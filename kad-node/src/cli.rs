@@ -39,31 +39,23 @@ mod untrusted;
 mod watch;
 
 use std::fmt::Write as _;
-use std::future::Future;
-use std::io;
 use std::process::ExitCode;
 
-use clap::{ArgAction, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use futures::future::LocalBoxFuture;
 use serde_json::json;
 
+use self::control::Request;
 use self::log::Log;
-use self::reply::{Answer, Failure};
+use self::reply::{Answer, CommandResult, Failure};
 use self::signals::Stop;
 
 /// Run a Kademlia node, store and fetch data, and connect to other nodes
 #[derive(Debug, Parser)]
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
-    /// Print the result, or the error, as JSON
-    #[arg(long, global = true)]
-    json: bool,
-    /// Log what the command does to standard error; twice for more
-    #[arg(short, long, global = true, action = ArgAction::Count, conflicts_with = "quiet")]
-    verbose: u8,
-    /// Print results and errors only
-    #[arg(short, long, global = true)]
-    quiet: bool,
+    #[command(flatten)]
+    style: reply::Style,
     #[command(subcommand)]
     command: Command,
 }
@@ -115,12 +107,12 @@ enum Command {
     /// Run a node until a signal stops it
     #[command(alias = "daemon")]
     Run(Box<run::Args>),
-    /// Show how a running node does; fails if it is unhealthy
-    #[command(aliases = ["stats", "info", "health"])]
-    Status(status::StatusArgs),
+    /// Show the status of a running node; fails if it is unhealthy
+    #[command(aliases = ["stats", "info", "health"], after_help = status::STATUS_HELP)]
+    Status(control::NodeArgs),
     /// List the peers in the routing table of a running node
-    #[command(alias = "contacts")]
-    Peers(status::PeersArgs),
+    #[command(alias = "contacts", after_help = status::PEERS_HELP)]
+    Peers(control::NodeArgs),
     /// Pin files: store a full copy, and renew it in the network
     #[command(subcommand)]
     Pin(pin::Command),
@@ -187,12 +179,8 @@ pub(crate) fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return misused(&error),
     };
-    reply::set_style(reply::Style {
-        json: cli.json,
-        quiet: cli.quiet,
-        verbose: cli.verbose,
-    });
-    // Their standard output has the data of the peer.
+    reply::set_style(cli.style);
+    // These commands write the peer's data to standard output.
     let is_pipe = matches!(cli.command, Command::Listen(_) | Command::Connect(_));
     reply::finish(cli.command.execute(), is_pipe)
 }
@@ -205,6 +193,7 @@ fn command() -> clap::Command {
         let _ = write!(template, "\n{heading}:");
         for name in names {
             let about = command.find_subcommand(name).and_then(clap::Command::get_about);
+            // clap adds the `help` command later.
             let about = about.map_or_else(|| "Print the help of a command".to_owned(), ToString::to_string);
             let _ = write!(template, "\n  {name:<15} {about}");
         }
@@ -215,7 +204,7 @@ fn command() -> clap::Command {
 }
 
 impl Command {
-    fn execute(self) -> Result<Answer, Failure> {
+    fn execute(self) -> CommandResult {
         // Daemons start their own log.
         let _log = match &self {
             Self::Run(_) | Self::Keep(_) | Self::Pin(pin::Command::Add(_)) => None,
@@ -225,8 +214,8 @@ impl Command {
             Self::Key(command) => key::execute(command),
             Self::Completions { shell } => Ok(completions(shell)),
             Self::Run(args) => block_on(run::execute(*args, Vec::new())),
-            Self::Status(args) => interruptible(status::status(args)),
-            Self::Peers(args) => interruptible(status::peers(args)),
+            Self::Status(args) => interruptible(args.request(Request::Status)),
+            Self::Peers(args) => interruptible(args.request(Request::Peers)),
             Self::Pin(pin::Command::Add(args)) | Self::Keep(args) => block_on(pin::add(*args)),
             Self::Pin(pin::Command::Ls(args)) | Self::List(args) => interruptible(pin::list::list(args)),
             Self::Pin(pin::Command::Rm(args)) | Self::Forget(args) => interruptible(pin::remove(args)),
@@ -252,24 +241,17 @@ impl Command {
     }
 }
 
-/// Runs a command that SIGINT, SIGTERM and SIGHUP end. Dropping it cleans up.
-fn interruptible(command: impl Future<Output = Result<Answer, Failure>>) -> Result<Answer, Failure> {
-    block_on(async {
-        let mut stop = Stop::new()?;
-        tokio::select! {
-            biased;
-            signal = stop.signal() => Err(Failure::ended_by(signal)),
-            done = command => done,
-        }
-    })
+/// Runs a command until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
+fn interruptible(command: impl Future<Output = CommandResult>) -> CommandResult {
+    block_on(async { Stop::new()?.interruptible(command).await })
 }
 
-fn block_on(command: impl Future<Output = Result<Answer, Failure>>) -> Result<Answer, Failure> {
+fn block_on(command: impl Future<Output = CommandResult>) -> CommandResult {
     block_on_boxed(Box::pin(command))
 }
 
 /// Not generic, so that the runtime is compiled once instead of once for each command.
-fn block_on_boxed(command: LocalBoxFuture<'_, Result<Answer, Failure>>) -> Result<Answer, Failure> {
+fn block_on_boxed(command: LocalBoxFuture<'_, CommandResult>) -> CommandResult {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -280,7 +262,7 @@ fn block_on_boxed(command: LocalBoxFuture<'_, Result<Answer, Failure>>) -> Resul
     done
 }
 
-/// Prints an error of clap, or the help or version, which are no errors. With --json, errors are JSON too.
+/// Prints a usage error, the help or the version. With `--json`, an error is also printed as JSON.
 fn misused(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
@@ -295,9 +277,9 @@ fn misused(error: &clap::Error) -> ExitCode {
 }
 
 fn completions(shell: clap_complete::Shell) -> Answer {
-    let mut script = io::Cursor::new(Vec::new());
+    let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "kad-node", &mut script);
-    let script = String::from_utf8_lossy(script.get_ref()).into_owned();
+    let script = String::from_utf8_lossy(&script);
     Answer::new(
         json!({ "shell": shell.to_string(), "script": script }),
         script.trim_end().to_owned(),

@@ -1,4 +1,4 @@
-//! What a running node says about itself, and commands that use it.
+//! `status`, `peers`, metrics, and commands that use a running node.
 
 use std::collections::BTreeSet;
 use std::fs;

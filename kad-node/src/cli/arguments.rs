@@ -1,21 +1,22 @@
-//! Arguments that several commands share, and the order in which flags, environment and config file apply.
+//! Arguments that several commands share. Flags override the environment, which overrides the config file.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use kad_core::{Contact, Keypair, NodeId};
 use kad_net::WireAddress as _;
-use kad_net::quic::{NetworkSecret, QuicAddress};
-use kad_node::{Builder, DEFAULT_NETWORK, Mdns, Node, NodeError, Peer, PutOptions, Scope, identity};
+use kad_net::quic::QuicAddress;
+use kad_node::{Node, NodeError, Peer, PutOptions, Scope};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::Bootstrap;
-use super::config::ConfigFile;
-use super::control::{self, Request};
+use super::config::{ConfigFile, given_or};
+use super::control::{self, ControlClient, Request};
+use super::key::read_key;
 use super::parse::parse_duration;
-use super::reply::{Answer, Failure, aside, notice};
+use super::reply::{Failure, notice};
 
 /// Contacts of a running node through which a command joins, besides that node.
 const MAX_CONTACTS: usize = 8;
@@ -63,7 +64,7 @@ pub(crate) struct JoinArgs {
 #[command(next_help_heading = "Network")]
 pub(crate) struct ClientArgs {
     #[command(flatten)]
-    join: JoinArgs,
+    pub(crate) join: JoinArgs,
     /// Use the node that runs with this data directory [default: KAD_DATA, or the only node that this user
     /// runs here, unless bootstrap nodes are given]
     #[arg(long, value_name = "DIR", conflicts_with = "bootstrap")]
@@ -96,9 +97,10 @@ impl SignerArgs {
     }
 }
 
-/// How to join the network of a running node: the options with which it was started, and peers to begin with.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+/// What a command needs to join the network of a running node.
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Membership {
+    /// The options with which the node was started.
     pub(crate) network: NetworkArgs,
     /// Whether the node accepts only public addresses from peers.
     pub(crate) is_global: bool,
@@ -108,190 +110,132 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// The same with peers to begin with.
-    pub(crate) async fn through(&self, node: &Node) -> Result<Self, NodeError> {
+    pub(crate) async fn of(node: &Node, network: NetworkArgs) -> Result<Self, NodeError> {
         let is_server = !node.is_client();
         let own = is_server.then(|| node.local().clone());
         let contacts = node.contacts().await?.into_iter().take(MAX_CONTACTS);
         let peers = own.into_iter().chain(contacts.map(|(_, contact)| contact));
+        let contacts = peers.map(|peer| (peer.id.to_bytes(), peer.address.sockets()[0]));
         Ok(Self {
-            network: self.network.clone(),
+            network,
             is_global: node.scope() == Scope::Global,
             is_server,
-            contacts: peers
-                .map(|peer| (peer.id.to_bytes(), peer.address.sockets()[0]))
-                .collect(),
+            contacts: contacts.collect(),
         })
     }
 
     pub(crate) fn contacts(&self) -> impl Iterator<Item = Contact<QuicAddress>> {
-        let contact =
-            |(id, address): &(_, SocketAddr)| Contact::new(NodeId::from_bytes(*id), (*address).into());
-        self.contacts.iter().map(contact)
+        let contacts = self.contacts.iter();
+        contacts.map(|&(id, address)| Contact::new(NodeId::from_bytes(id), address.into()))
     }
 }
 
 impl ClientArgs {
     /// The data directory of the running node to use; `None` if there is none, or bootstrap nodes are given.
     pub(crate) fn running_node(&self) -> Result<Option<PathBuf>, Failure> {
-        let network = &self.join.network;
-        if self.data.is_none() && (self.join.mainline || !self.join.bootstrap(&network.config()?)?.is_empty())
-        {
+        if self.data.is_none() && (self.join.mainline || self.join.has_bootstrap()?) {
             return Ok(None);
         }
-        Ok(
-            match (control::named(self.data.as_ref()), &control::running()[..]) {
-                (None, [data]) if *network == NetworkArgs::default() => Some(data.clone()),
-                (named, _) => named,
-            },
-        )
+        let named = control::named(self.data.as_ref());
+        Ok(match (named, &control::running()[..]) {
+            (None, [data]) if self.join.network == NetworkArgs::default() => Some(data.clone()),
+            (named, _) => named,
+        })
     }
 
-    /// Reads the answer of a running node, which must belong to the network that the command names.
-    pub(crate) fn membership(&self, data: &Path, answer: Answer) -> Result<Membership, Failure> {
-        let membership: Membership = control::read(answer)?;
+    /// Sends a `Join` or `Proxy` request to a running node, which must belong to the network that the command names.
+    pub(crate) async fn membership(
+        &self,
+        node: &mut ControlClient<'_>,
+        request: Request,
+    ) -> Result<Membership, Failure> {
+        let membership: Membership = node.query(request).await?;
         let (named, joined) = (&self.join.network.network, &membership.network.network);
         if named.is_some() && named != joined {
             return Err(Failure::usage(format!(
                 "the node that runs with {} belongs to the network {}; leave out --network, or give --bootstrap",
-                data.display(),
+                node.data.display(),
                 joined.as_deref().unwrap_or_default()
             )));
         }
         Ok(membership)
     }
 
-    /// How a node of the command joins: through the given bootstrap nodes, or else through a running node, or else
-    /// through neighbours.
-    pub(crate) async fn join(&self) -> Result<JoinArgs, Failure> {
+    /// The settings of the command's own node. It joins through the given bootstrap nodes, or else through a running
+    /// node, or else through mDNS.
+    pub(crate) async fn settings(&self) -> Result<ConfigFile, Failure> {
         let Some(data) = self.running_node()? else {
-            return Ok(self.join.clone());
+            return self.join.settings();
         };
-        let membership = self.membership(&data, control::ask_running(&data, &Request::Join).await?)?;
-        notice(&format!(
-            "joining through the node that runs with {}",
-            data.display()
-        ));
+        let mut node = ControlClient::connect(&data).await?;
+        let membership = self.membership(&mut node, Request::Join).await?;
+        let data = data.display();
+        notice(&format!("joining through the node that runs with {data}"));
         // The addresses of the contacts also show whether the network is private.
         let peers = membership
             .contacts()
             .map(|peer| format!("{}@{}", peer.id, peer.address).parse());
-        Ok(JoinArgs {
+        let join = JoinArgs {
             bootstrap: peers.collect::<Result<_, _>>().map_err(Failure::usage)?,
             no_mdns: self.join.no_mdns,
             network: membership.network,
             ..JoinArgs::default()
-        })
-    }
-
-    /// The config file, or the defaults.
-    pub(crate) fn config(&self) -> Result<ConfigFile, Failure> {
-        self.join.network.config()
+        };
+        join.settings()
     }
 }
 
 impl NetworkArgs {
-    /// The config file, or the defaults.
-    pub(crate) fn config(&self) -> Result<ConfigFile, Failure> {
-        let path = self.config.as_deref();
-        path.map_or_else(|| Ok(ConfigFile::default()), ConfigFile::read)
+    /// The config file, or the defaults, overridden by these flags.
+    pub(crate) fn settings(&self) -> Result<ConfigFile, Failure> {
+        let file = self.config.as_deref().map(ConfigFile::read).transpose()?;
+        let mut settings = file.unwrap_or_default();
+        settings.network = self.network.clone().unwrap_or(settings.network);
+        settings.network_secret_file = self.network_secret_file.clone().or(settings.network_secret_file);
+        Ok(settings)
     }
 
-    /// What a command on this machine needs to join the same network.
-    pub(crate) fn membership(&self, file: &ConfigFile) -> Membership {
+    /// The arguments that select the same network in another process on this machine.
+    pub(crate) fn resolved(&self, settings: &ConfigFile) -> Self {
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-        let secret = self
-            .network_secret_file
-            .as_ref()
-            .or(file.network_secret_file.as_ref());
-        Membership {
-            network: Self {
-                network: Some(self.name(file)),
-                network_secret_file: secret.map(absolute),
-                config: self.config.as_ref().map(absolute),
-            },
-            is_global: false,
-            is_server: false,
-            contacts: Vec::new(),
+        Self {
+            network: Some(settings.network.clone()),
+            network_secret_file: settings.network_secret_file.as_ref().map(absolute),
+            config: self.config.as_ref().map(absolute),
         }
-    }
-
-    pub(crate) fn name(&self, file: &ConfigFile) -> String {
-        let named = self.network.clone().or_else(|| file.network.clone());
-        named.unwrap_or_else(|| DEFAULT_NETWORK.to_owned())
-    }
-
-    /// A node of this network, with the limits of the config file.
-    pub(crate) fn builder(&self, file: &ConfigFile) -> Result<Builder, Failure> {
-        let builder = Node::builder()
-            .network(self.name(file))
-            .parameters(file.parameters)
-            .config(file.core())
-            .quic_limits(file.quic())
-            .limits(file.limits());
-        let secret = self
-            .network_secret_file
-            .as_ref()
-            .or(file.network_secret_file.as_ref());
-        let Some(path) = secret else {
-            return Ok(builder);
-        };
-        let keypair = read_secret(path).map_err(|error| {
-            Failure::usage(format!(
-                "{error}; give the file that all nodes of the network have with --network-secret-file, or make the first one \
-                 with 'kad-node key new --out FILE'"
-            ))
-        })?;
-        Ok(builder.network_secret(NetworkSecret::new(keypair.secret())))
     }
 }
 
 impl JoinArgs {
-    pub(crate) fn bootstrap(&self, file: &ConfigFile) -> Result<Vec<Bootstrap>, Failure> {
+    /// Whether the flag, the environment or the config file names a bootstrap node.
+    pub(crate) fn has_bootstrap(&self) -> Result<bool, Failure> {
+        let configured = self.network.settings()?.bootstrap;
+        Ok(!self.bootstrap()?.is_empty() || !configured.is_empty())
+    }
+
+    /// The bootstrap nodes of the flag, or else of `KAD_BOOTSTRAP`.
+    fn bootstrap(&self) -> Result<Vec<Bootstrap>, Failure> {
         if !self.bootstrap.is_empty() {
             return Ok(self.bootstrap.clone());
         }
-        let named = std::env::var("KAD_BOOTSTRAP").unwrap_or_default();
-        let named = parse_peers(&named).map_err(|e| Failure::usage(format!("KAD_BOOTSTRAP: {e}")))?;
-        Ok(if named.is_empty() {
-            file.bootstrap.clone()
-        } else {
-            named
-        })
+        let peers = std::env::var("KAD_BOOTSTRAP").unwrap_or_default();
+        parse_peers(&peers).map_err(|error| Failure::usage(format!("KAD_BOOTSTRAP: {error}")))
     }
 
-    /// `wanted`, unless the flag or the config file disables mDNS.
-    pub(crate) fn mdns(&self, file: &ConfigFile, wanted: Mdns) -> Mdns {
-        match self.no_mdns || !file.mdns {
-            true => Mdns::Off,
-            false => wanted,
+    /// The config file, or the defaults, overridden by these flags.
+    pub(crate) fn settings(&self) -> Result<ConfigFile, Failure> {
+        let mut settings = self.network.settings()?;
+        settings.bootstrap = given_or(&self.bootstrap()?, &settings.bootstrap);
+        settings.mainline |= self.mainline;
+        settings.mainline_entry = given_or(&self.mainline_entry, &settings.mainline_entry);
+        settings.mdns &= !self.no_mdns;
+        let is_key = |peer: &Bootstrap| matches!(peer, Bootstrap::Mainline(_));
+        if !self.mainline_entry.is_empty() && !settings.mainline && !settings.bootstrap.iter().any(is_key) {
+            return Err(Failure::usage(
+                "--mainline-entry has no effect alone; add --mainline, or --bootstrap mainline:PUBLIC_KEY",
+            ));
         }
-    }
-
-    /// A node that joins this network.
-    pub(crate) fn builder(&self, file: &ConfigFile) -> Result<Builder, Failure> {
-        let (peers, mainline) = (self.bootstrap(file)?, self.mainline(file));
-        let has_key = peers.iter().any(|peer| matches!(peer, Bootstrap::Mainline(_)));
-        let entry_points = match self.mainline_entry.is_empty() {
-            true => &file.mainline_entry,
-            false if mainline || has_key => &self.mainline_entry,
-            false => {
-                return Err(Failure::usage(
-                    "--mainline-entry has no effect alone; add --mainline, or --bootstrap mainline:PUBLIC_KEY",
-                ));
-            }
-        };
-        let builder = self.network.builder(file)?.mainline(mainline);
-        let builder = entry_points
-            .iter()
-            .cloned()
-            .fold(builder, Builder::mainline_entry);
-        Ok(peers.into_iter().fold(builder, Bootstrap::add_to))
-    }
-
-    /// Whether members find each other through the Mainline DHT.
-    pub(crate) const fn mainline(&self, file: &ConfigFile) -> bool {
-        self.mainline || file.mainline
+        Ok(settings)
     }
 }
 
@@ -316,40 +260,6 @@ impl StoreArgs {
 fn parse_peers(text: &str) -> Result<Vec<Bootstrap>, String> {
     let peers = text.split(',').map(str::trim).filter(|peer| !peer.is_empty());
     peers.map(str::parse).collect()
-}
-
-/// The identity of a client: the given key, or a new one. Only servers need to solve the puzzle of the network.
-pub(crate) fn own_key(file: Option<&Path>) -> Result<Keypair, Failure> {
-    match file {
-        Some(path) => read_key(path),
-        None => identity::generate(0).map_err(|error| Failure::usage(error.to_string())),
-    }
-}
-
-pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
-    if path.join("key").is_file() {
-        let path = path.display();
-        return Err(Failure::usage(format!(
-            "{path} is a data directory; its key file is {path}/key"
-        )));
-    }
-    read_secret(path).map_err(|error| {
-        Failure::usage(format!(
-            "{error}; make a key file with 'kad-node key new --out FILE'"
-        ))
-    })
-}
-
-/// Reads a key file, and warns if other users can read it.
-fn read_secret(path: &Path) -> Result<Keypair, identity::KeyFileError> {
-    let keypair = identity::read(path)?;
-    // `identity::read` logs the warning, but most commands have no log.
-    if !tracing::enabled!(tracing::Level::WARN)
-        && let Some(warning) = identity::exposure(path)
-    {
-        aside(&format!("warning: {warning}"));
-    }
-    Ok(keypair)
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use std::str::FromStr;
 
-use kad_node::{Builder, Peer, PublicKey};
+use kad_node::{Peer, PublicKey};
 
-/// What precedes the public key of a node whose addresses are read from the Mainline DHT.
+/// The prefix of the public key of a node whose addresses are read from the Mainline DHT.
 pub(crate) const MAINLINE_PREFIX: &str = "mainline:";
 
 /// A bootstrap node.
@@ -12,15 +12,6 @@ pub(crate) const MAINLINE_PREFIX: &str = "mainline:";
 pub(crate) enum Bootstrap {
     Address(Peer),
     Mainline(PublicKey),
-}
-
-impl Bootstrap {
-    pub(crate) fn add_to(builder: Builder, bootstrap: Self) -> Builder {
-        match bootstrap {
-            Self::Address(peer) => builder.bootstrap(peer),
-            Self::Mainline(key) => builder.mainline_bootstrap(key),
-        }
-    }
 }
 
 impl FromStr for Bootstrap {

@@ -11,19 +11,21 @@ use std::time::Duration;
 use clap::ValueEnum;
 use kad_core::table::MAX_FULL_CONTACTS;
 use kad_core::{Config, MAX_CLOSER, MAX_VALUE, Parameters};
-use kad_net::quic::QuicLimits;
-use kad_node::{FullTable, Peer, RoleChoice, TableMode};
+use kad_net::quic::{NetworkSecret, QuicLimits};
+use kad_node::{Builder, DEFAULT_NETWORK, FullTable, Mdns, Node, Peer, RoleChoice, TableMode};
 use kad_store::Limits;
 use serde::{Deserialize, Deserializer, de};
 
 use super::bootstrap::Bootstrap;
 use super::forward::spec::{Admitted, Target};
+use super::key::read_secret;
 use super::parse::parse_duration;
 use super::reply::Failure;
 
-/// The example with all its comments has 6 KB.
+/// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;
 
+/// The keys of the config file. The `settings` methods of the arguments apply the flags to them.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct ConfigFile {
@@ -35,7 +37,7 @@ pub(crate) struct ConfigFile {
     pub(crate) mainline_entry: Vec<Peer>,
     pub(crate) data: Option<PathBuf>,
     pub(crate) key: Option<PathBuf>,
-    pub(crate) network: Option<String>,
+    pub(crate) network: String,
     pub(crate) network_secret_file: Option<PathBuf>,
     pub(crate) role: Role,
     pub(crate) peer_record: bool,
@@ -66,7 +68,7 @@ impl Default for ConfigFile {
             mainline_entry: Vec::new(),
             data: None,
             key: None,
-            network: None,
+            network: DEFAULT_NETWORK.to_owned(),
             network_secret_file: None,
             role: Role::Auto,
             peer_record: true,
@@ -205,15 +207,17 @@ where
     items.collect::<Result<_, _>>().map_err(de::Error::custom)
 }
 
+/// The values of a repeatable flag, or else those of the config file.
+pub(crate) fn given_or<T: Clone>(given: &[T], configured: &[T]) -> Vec<T> {
+    if given.is_empty() { configured } else { given }.to_vec()
+}
+
 impl ConfigFile {
     /// Reads and checks a file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let unreadable = |why: String| {
-            Failure::usage(format!(
-                "the config file {} cannot be used: {why}",
-                path.display()
-            ))
-        };
+        let name = path.display();
+        let unreadable =
+            |why: String| Failure::usage(format!("the config file {name} cannot be used: {why}"));
         let missing = |error| unreadable(format!("{error}; give the path of a TOML file with --config"));
         let size = fs::metadata(path).map_err(missing)?.len();
         if size > MAX_BYTES {
@@ -247,19 +251,52 @@ impl ConfigFile {
             limits.connections as u64,
             limits.queries as u64,
         ];
-        match positive.contains(&0) {
-            true => {
-                Err("limits must be at least 1; a node with stores = false stores nothing for other nodes")
-            }
-            false => Ok(()),
+        if positive.contains(&0) {
+            return Err(
+                "limits must be at least 1; a node with stores = false stores nothing for other nodes",
+            );
         }
+        Ok(())
     }
 
-    pub(crate) fn table(&self, table: Table) -> TableMode {
+    /// A node of this network with these limits, without bootstrap nodes.
+    pub(crate) fn network_builder(&self) -> Result<Builder, Failure> {
+        let builder = Node::builder()
+            .network(&self.network)
+            .parameters(self.parameters)
+            .config(self.core())
+            .quic_limits(self.quic())
+            .limits(self.limits());
+        let Some(path) = &self.network_secret_file else {
+            return Ok(builder);
+        };
+        let hint = "give the file that all nodes of the network have with --network-secret-file, or make the first one \
+                    with 'kad-node key new --out FILE'";
+        let keypair = read_secret(path).map_err(|error| Failure::usage(error).and(hint))?;
+        Ok(builder.network_secret(NetworkSecret::new(keypair.secret())))
+    }
+
+    /// A node that joins this network. It uses mDNS in the given mode, unless the settings disable that.
+    pub(crate) fn builder(&self, mdns: Mdns) -> Result<Builder, Failure> {
+        let mdns = if self.mdns { mdns } else { Mdns::Off };
+        let mut builder = self.network_builder()?.mainline(self.mainline).mdns(mdns);
+        for entry_point in &self.mainline_entry {
+            builder = builder.mainline_entry(entry_point.clone());
+        }
+        for bootstrap in &self.bootstrap {
+            builder = match bootstrap {
+                Bootstrap::Address(peer) => builder.bootstrap(peer.clone()),
+                Bootstrap::Mainline(key) => builder.mainline_bootstrap(*key),
+            };
+        }
+        Ok(builder)
+    }
+
+    pub(crate) fn table(&self) -> TableMode {
         let full = FullTable::default()
             .contacts(self.limits.table_contacts)
             .crawl_interval(self.intervals.crawl);
-        match table {
+        match self.table {
             Table::Kademlia => TableMode::Kademlia,
             Table::Full => TableMode::Full(full),
         }
@@ -281,7 +318,7 @@ impl ConfigFile {
         }
     }
 
-    pub(crate) fn quic(&self) -> QuicLimits {
+    fn quic(&self) -> QuicLimits {
         QuicLimits {
             connections: self.limits.connections,
             ..QuicLimits::default()
@@ -293,7 +330,7 @@ impl ConfigFile {
         self.intervals.hand_off
     }
 
-    pub(crate) fn core(&self) -> Config {
+    fn core(&self) -> Config {
         let (limits, intervals) = (&self.limits, &self.intervals);
         let mut core = Config::for_network(&self.parameters);
         core.refresh = intervals.refresh;
@@ -305,17 +342,14 @@ impl ConfigFile {
     }
 }
 
-/// The error of the parser in one line, with the number of the line where it is.
+/// Formats an error of the parser in one line, with its line number.
 fn located(text: &str, error: &toml::de::Error) -> String {
     let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
-    match error.span() {
-        Some(span) => {
-            let before = text.get(..span.start).unwrap_or(text);
-            let line = before.bytes().filter(|byte| *byte == b'\n').count() + 1;
-            format!("line {line}: {message}")
-        }
-        None => message,
-    }
+    let Some(span) = error.span() else {
+        return message;
+    };
+    let line = text.get(..span.start).unwrap_or(text).split('\n').count();
+    format!("line {line}: {message}")
 }
 
 #[cfg(test)]
@@ -357,10 +391,7 @@ mod tests {
                 format!("{:?}", file.intervals),
                 format!("{:?}", default.intervals),
             ),
-            (
-                format!("{:?}", file.table(file.table)),
-                format!("{:?}", default.table(default.table)),
-            ),
+            (format!("{:?}", file.table()), format!("{:?}", default.table())),
             (
                 format!(
                     "{:?}",
@@ -432,7 +463,7 @@ mod tests {
         let full = FullTable::default()
             .contacts(500)
             .crawl_interval(Duration::from_secs(600));
-        assert_eq!(file.table(file.table), TableMode::Full(full));
+        assert_eq!(file.table(), TableMode::Full(full));
     }
 
     #[test]

@@ -7,22 +7,25 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::FutureExt as _;
-use kad_core::NodeId;
+use kad_core::{Keypair, NodeId};
 use kad_net::quic::{self, Connection, ConnectionError, Protocol};
-use kad_node::{ConnectError, Node};
-use serde_json::{Map, Value, json};
+use kad_node::{Builder, ConnectError, Mdns, Node, NodeError, RoleChoice};
+use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::arguments::PeerArgs;
-use super::client::{named_instead, with_calling_node, with_reachable_node};
-use super::forward::{request, serve::ForwardArgs, spec::Target};
-use super::invitation::{self, Given};
+use super::client::{client, hint_at_kind, with_own_node};
+use super::config::ConfigFile;
+use super::forward::serve::{ForwardArgs, refusal_reason};
+use super::forward::{request, spec::Target};
+use super::invitation;
+use super::key::own_key;
 use super::parse::{parse_listen, parse_protocol};
 use super::paths::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure, aside, aside_json, notice};
+use super::reply::{self, Answer, CommandResult, Failure, aside, aside_json, notice};
 use super::signals::Stop;
 
 /// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
@@ -33,13 +36,13 @@ const PIPE: &str = "nautilus-kad/pipe/2";
 /// ends may be started at the same time.
 const FOUND_WITHIN: Duration = Duration::from_secs(10);
 
-/// Between two lookups of an unknown peer.
+/// Delay between two lookups of an unknown peer.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Limit on the time until a connected peer opens its streams. Other peers wait meanwhile.
 const STREAM_WITHIN: Duration = Duration::from_secs(10);
 
-/// The most refused peers being sent the reason at a time. Connections of further ones are closed without it.
+/// Refused peers that are sent the reason at a time. Connections of further ones are closed without it.
 const MAX_REFUSED: usize = 16;
 
 /// How long `listen` waits for the publication of its peer record before it prints the invitation. It takes two seconds
@@ -57,8 +60,8 @@ const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
 )]
 pub(crate) struct ConnectArgs {
     /// The invitation that the peer prints, or its id
-    #[arg(value_name = "INVITATION|ID", value_parser = invitation::parse)]
-    peer: Given,
+    #[arg(value_name = "INVITATION|ID")]
+    peer: String,
     /// Protocol that the peer listens for, at most 64 bytes; for other applications than 'kad-node listen'
     #[arg(default_value = PIPE, value_parser = parse_protocol)]
     protocol: Protocol,
@@ -67,6 +70,11 @@ pub(crate) struct ConnectArgs {
     to: Option<Target>,
     #[command(flatten)]
     own: PeerArgs,
+}
+
+/// A node that connects to peers, also through NATs.
+pub(super) fn dialer(settings: &ConfigFile, keypair: Keypair) -> Result<Builder, Failure> {
+    Ok(client(settings.builder(Mdns::Hear)?, keypair).reach(true))
 }
 
 /// Connects to a peer. Also returns the time that it took to find its addresses.
@@ -83,7 +91,7 @@ pub(super) async fn reach(
         let attempt = async {
             node.peer_record(id).await?;
             let found = began.elapsed();
-            // This reads the peer record again if the last one does not help.
+            // `connect` reads the peer record again if its addresses fail.
             Ok::<_, ConnectError>((node.connect(id, protocol.clone()).await?, found))
         };
         match attempt.await {
@@ -94,7 +102,7 @@ pub(super) async fn reach(
                 tokio::time::sleep(AGAIN_AFTER).await;
             }
             Err(error @ ConnectError::NotFound { .. }) => {
-                return Err(Failure::from(error).and_if_any(named_instead(node, id.to_bytes()).await));
+                return Err(hint_at_kind(node, id.to_bytes(), error.into()).await);
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
                 return Err(Failure::from(error).and(&must_name(node.id())));
@@ -104,58 +112,45 @@ pub(super) async fn reach(
     }
 }
 
-pub(crate) async fn connect(args: ConnectArgs) -> Result<Answer, Failure> {
-    let ConnectArgs {
-        peer,
-        protocol,
-        to,
-        own,
-    } = args;
-    let invitation = peer.map_err(Failure::usage)?;
-    let (id, keypair) = (invitation.peer, invitation.keypair(own.identity.as_deref())?);
-    let protocol = if to.is_some() {
-        request::protocol()
-    } else {
-        protocol
-    };
-    // In the other protocols, the peer sends the reason why it refuses a connection.
-    let is_named = to.is_none() && protocol.as_str() != PIPE;
-    // Signals are caught from here on.
+pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
+    let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
     let mut stop = Stop::new()?;
-    with_calling_node(&own.client, keypair, async move |node| {
-        let mut stdin = tokio::io::stdin();
-        let began = Instant::now();
-        let connecting = async {
-            let (connection, found) = reach(node, id, protocol).await?;
-            let path_log = PathLog::follow(&connection, began, Some(found));
-            let piping = async {
-                let pipe = open(&connection, to.as_ref()).await?;
-                pipe.run(connection.clone(), &mut stdin, &path_log).await
-            };
-            match piping.await {
-                Ok(()) => Ok(path_log.json()),
-                Err(failure) if is_named && !path_log.has_received() && was_turned_away(&connection) => {
-                    Err(failure.and(&must_name(node.id())))
-                }
-                Err(failure) => Err(failure),
-            }
-        };
-        // After a signal, the node still shuts down, which notifies the peer at once.
-        let fields = tokio::select! {
-            done = connecting => done?,
-            signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        };
-        Ok(with_peer(fields, id))
+    let builder = dialer(&args.own.client.settings().await?, keypair)?;
+    // After a signal, the node still shuts down, which notifies the peer at once.
+    with_own_node(builder, async |node| {
+        stop.interruptible(pipe_to(node, id, args)).await
     })
     .await
 }
 
-/// Advice if a peer closes a connection without a reason.
+async fn pipe_to(node: &Node, id: NodeId, args: ConnectArgs) -> CommandResult {
+    // In the protocols of this program, the peer sends the reason why it refuses a connection.
+    let is_foreign = args.to.is_none() && args.protocol.as_str() != PIPE;
+    let protocol = args.to.as_ref().map_or(args.protocol, |_| request::protocol());
+    let began = Instant::now();
+    let (connection, found) = reach(node, id, protocol).await?;
+    let path_log = PathLog::follow(&connection, began, Some(found));
+    let piping = async {
+        let pipe = open(&connection, args.to.as_ref())
+            .await
+            .map_err(Failure::negative)?;
+        pipe.run(connection.clone(), &mut tokio::io::stdin(), &path_log)
+            .await
+    };
+    match piping.await {
+        Ok(()) => Ok(Answer::json_only(path_log.json(id))),
+        Err(failure) if is_foreign && !path_log.has_received() && was_turned_away(&connection) => {
+            Err(failure.and(&must_name(node.id())))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The hint for a peer that closes a connection without a reason.
 fn must_name(own: NodeId) -> String {
     format!("connect with the invitation that the peer prints, or add this id to its --from: {own}")
 }
 
-/// Whether the peer has refused a connection.
 fn was_turned_away(connection: &Connection) -> bool {
     matches!(
         connection.closed().now_or_never(),
@@ -164,24 +159,17 @@ fn was_turned_away(connection: &Connection) -> bool {
 }
 
 /// Opens a pipe, to a port at the peer if one is given.
-async fn open(connection: &Connection, to: Option<&Target>) -> Result<Pipe, Failure> {
-    let failed = |error: io::Error| Failure::negative(error.to_string());
+async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> {
     if connection.protocol().as_str() == PIPE {
-        let streams = confirmed::Streams::open(connection).await.map_err(failed)?;
-        return Ok(Pipe::Confirmed(streams));
+        return confirmed::Streams::open(connection).await.map(Pipe::Confirmed);
     }
-    let stream = connection.open().await;
-    let mut stream = stream.map_err(|error| failed(error.into()))?;
+    let mut stream = connection.open().await?;
     if let Some(target) = to {
-        let asked = request::ask(&mut stream, target).await.map_err(failed)?;
-        asked.map_err(Failure::negative)?;
+        request::ask(&mut stream, target)
+            .await?
+            .map_err(io::Error::other)?;
     }
     Ok(Pipe::Plain(stream))
-}
-
-fn with_peer(mut fields: Map<String, Value>, peer: NodeId) -> Answer {
-    fields.insert("peer".to_owned(), peer.to_string().into());
-    Answer::new(Value::Object(fields), String::new())
 }
 
 #[derive(Debug, Args)]
@@ -209,97 +197,79 @@ pub(crate) struct ListenArgs {
     own: PeerArgs,
 }
 
-pub(crate) async fn listen(args: ListenArgs) -> Result<Answer, Failure> {
-    let ListenArgs {
-        protocol,
-        keep,
-        listen,
-        forward,
-        own,
-    } = args;
-    let mut forward = forward.or(&own.client.config()?);
-    // Signals are caught from here on.
+pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
+    args.forward = args.forward.or(&args.own.client.join.network.settings()?);
     let mut stop = Stop::new()?;
-    with_reachable_node(&own, &listen, async move |node| {
-        let listener = node.listen(protocol.clone())?;
-        let invitation = forward
-            .invite(node.id())?
-            .map(|invitation| invitation.to_string());
-        forward.clone().serve(node)?;
-        notice(&format!("listening as {}", node.id()));
-        if invitation.is_some() {
-            // A peer that connects earlier does not find this node, and has to retry.
-            tokio::select! {
-                _ = timeout(PUBLISHED_WITHIN, node.published()) => {}
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            }
-        }
-        if reply::is_json() {
-            let fields = json!({
-                "id": node.id().to_string(),
-                "protocol": protocol.as_str(),
-                "invitation": invitation,
-            });
-            aside_json(&fields);
-        } else if let Some(invitation) = invitation {
-            let protocol = match protocol.as_str() {
-                PIPE => String::new(),
-                other => format!(" {other}"),
-            };
-            aside(&format!("at the peer: kad-node connect {invitation}{protocol}"));
-        }
-        let mut stdin = tokio::io::stdin();
-        let refused = Arc::new(Semaphore::new(MAX_REFUSED));
-        loop {
-            let connection = tokio::select! {
-                accepted = listener.accept() => accepted,
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            };
-            let connection = connection.ok_or(kad_node::NodeError::Stopped)?;
-            let peer = connection.peer();
-            if let Err(why) = forward.admits(peer) {
-                aside(&why.here());
-                if protocol.as_str() == PIPE
-                    && let Ok(permit) = refused.clone().try_acquire_owned()
-                {
-                    tokio::spawn(async move {
-                        confirmed::refuse(connection, &why.there()).await;
-                        drop(permit);
-                    });
-                }
-                continue;
-            }
-            notice(&format!("{peer} has connected"));
-            let serving = async {
-                let path_log = PathLog::follow(&connection, Instant::now(), None);
-                // A peer that opens no stream does not end the command, with or without --keep.
-                let pipe = accept(&connection).await.map_err(NotServed::NoStream)?;
-                let served = pipe.run(connection, &mut stdin, &path_log).await;
-                served.map_err(NotServed::Failed)?;
-                Ok(with_peer(path_log.json(), peer))
-            };
-            let served = tokio::select! {
-                served = serving => served,
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            };
-            match served {
-                Ok(answer) if !keep => return Ok(answer),
-                Err(NotServed::Failed(failure)) if !keep => return Err(failure),
-                Ok(answer) if reply::is_json() => answer.print_aside(),
-                Ok(_) => {}
-                Err(NotServed::Failed(failure)) => aside(&format!("{peer}: {}", failure.sentence())),
-                Err(NotServed::NoStream(why)) => aside(&format!("{peer} opened no stream: {why}")),
-            }
-        }
-    })
-    .await
+    let settings = args.own.client.settings().await?;
+    let mut builder = client(
+        settings.builder(Mdns::Auto)?,
+        own_key(args.own.identity.as_deref())?,
+    )
+    .reach(true)
+    .peer_record(true)
+    .port_mapping(settings.port_mapping);
+    if settings.mainline && settings.bootstrap.is_empty() {
+        // This node may have to be the first server of its network.
+        builder = builder.role(RoleChoice::Auto);
+    }
+    let builder = args.listen.iter().copied().fold(builder, Builder::listen);
+    with_own_node(builder, async |node| stop.interruptible(serve(node, args)).await).await
 }
 
-/// Why no data was exchanged with a connected peer, or not all of it.
-enum NotServed {
-    /// It opened no stream.
-    NoStream(String),
-    Failed(Failure),
+/// Prints the invitation, and exchanges data with one peer, or with one after another.
+async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
+    let (protocol, mut policy) = (args.protocol.as_str(), args.forward);
+    let listener = node.listen(args.protocol.clone())?;
+    let invitation = policy.invite(node.id())?.as_ref().map(ToString::to_string);
+    policy.clone().serve(node)?;
+    notice(&format!("listening as {}", node.id()));
+    if invitation.is_some() {
+        // A peer that connects earlier does not find this node, and has to retry.
+        let _ = timeout(PUBLISHED_WITHIN, node.published()).await;
+    }
+    if reply::is_json() {
+        aside_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
+    } else if let Some(invitation) = invitation {
+        match protocol {
+            PIPE => aside(&format!("at the peer: kad-node connect {invitation}")),
+            _ => aside(&format!("at the peer: kad-node connect {invitation} {protocol}")),
+        }
+    }
+    let mut stdin = tokio::io::stdin();
+    let refused = Arc::new(Semaphore::new(MAX_REFUSED));
+    loop {
+        let connection = listener.accept().await.ok_or(NodeError::Stopped)?;
+        let peer = connection.peer();
+        if !policy.admits(peer) {
+            aside(&policy.refusal_warning(peer));
+            if protocol == PIPE
+                && let Ok(permit) = refused.clone().try_acquire_owned()
+            {
+                tokio::spawn(async move {
+                    confirmed::refuse(connection, &refusal_reason(peer)).await;
+                    drop(permit);
+                });
+            }
+            continue;
+        }
+        notice(&format!("{peer} has connected"));
+        let path_log = PathLog::follow(&connection, Instant::now(), None);
+        let pipe = match accept(&connection).await {
+            Ok(pipe) => pipe,
+            // This does not end the command, with or without --keep.
+            Err(reason) => {
+                aside(&format!("{peer} opened no stream: {reason}"));
+                continue;
+            }
+        };
+        let result = pipe.run(connection, &mut stdin, &path_log).await;
+        match result.map(|()| path_log.json(peer)) {
+            result if !args.keep => return result.map(Answer::json_only),
+            Ok(report) if reply::is_json() => aside_json(&report),
+            Ok(_) => {}
+            Err(failure) => aside(&format!("{peer}: {}", failure.sentence)),
+        }
+    }
 }
 
 /// Accepts the streams of a peer.

@@ -1,5 +1,5 @@
-//! Asks a running node, over a Unix socket in its data directory that only its owner can open: one line of JSON each
-//! way.
+//! The client side of the control socket: a Unix socket in the data directory of a running node, which only its owner
+//! can open. A request and its response are one line of JSON each.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-use super::reply::{Answer, Failure};
+use super::reply::{CommandResult, Failure};
 
 /// Name of the socket in the data directory.
 pub(crate) const SOCKET: &str = "control";
@@ -20,10 +20,10 @@ pub(crate) const SOCKET: &str = "control";
 /// The socket is made under this name, which the kernel lists, and renamed once only the owner can open it.
 pub(crate) const NEW_SOCKET: &str = "control.new";
 
-/// Limit on an answer in bytes: three times the longest list of pinned files.
+/// Limit on a response in bytes: three times the longest list of pinned files.
 const MAX_ANSWER: u64 = 64 << 20;
 
-/// A list reads all of the node's own records. That takes seconds with a full store of the default size, and minutes on
+/// Listing the pins reads all of the node's own records. That takes seconds with a full store of the default size, and minutes on
 /// a slow disk.
 const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 
@@ -52,23 +52,26 @@ pub(crate) struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// The data directory. `configured`: that of the config file.
+    /// Sends a request to the node, and returns its response.
+    pub(crate) async fn request(self, request: Request) -> CommandResult {
+        let data = self.directory(None)?;
+        ControlClient::connect(&data).await?.request(request).await
+    }
+
+    /// The data directory. `configured` is that of the config file.
     pub(crate) fn directory(&self, configured: Option<&PathBuf>) -> Result<PathBuf, Failure> {
         if let Some(data) = named(self.data.as_ref()).or_else(|| configured.cloned()) {
             return Ok(data);
         }
-        let mut running = running();
-        match running.len() {
-            1 => Ok(running.remove(0)),
-            0 => Err(Failure::usage(
+        match &running()[..] {
+            [data] => Ok(data.clone()),
+            [] => Err(Failure::usage(
                 "no running node with a data directory was found; give the directory of a node with --data DIR",
             )),
-            _ => {
-                let all: Vec<_> = running.iter().map(|data| data.display().to_string()).collect();
-                let all = all.join(", ");
-                Err(Failure::usage(format!(
-                    "this user runs several nodes; choose one with --data: {all}"
-                )))
+            several => {
+                let names: Vec<_> = several.iter().map(|data| data.to_string_lossy()).collect();
+                let hint = format!("choose one with --data: {}", names.join(", "));
+                Err(Failure::usage("this user runs several nodes").and(&hint))
             }
         }
     }
@@ -80,8 +83,8 @@ pub(crate) fn named(flag: Option<&PathBuf>) -> Option<PathBuf> {
     flag.cloned().or_else(|| variable().map(PathBuf::from))
 }
 
-/// The data directories of the running nodes of this user: a node of another one could lead commands into its own
-/// network. None on other systems than Linux, or if KAD_DATA is set.
+/// The data directories of this user's running nodes. Nodes of other users are ignored, because they could lead commands
+/// into their own network. Empty on systems other than Linux, or if `KAD_DATA` is set.
 pub(crate) fn running() -> Vec<PathBuf> {
     if std::env::var_os("KAD_DATA").is_some() {
         return Vec::new();
@@ -108,70 +111,66 @@ fn directories(listed: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Sends a request, and returns the answer of the node. `None` if no node runs with this directory.
-pub(crate) async fn ask(data: &Path, request: &Request) -> Option<Result<Answer, Failure>> {
-    Some(converse(data, request).await?.map(|(answer, _)| answer))
+/// A connection to the control socket of a running node. It carries one request.
+pub(crate) struct ControlClient<'a> {
+    pub(crate) data: &'a Path,
+    pub(crate) stream: UnixStream,
 }
 
-/// [`ask`], which also returns the connection.
-async fn converse(data: &Path, request: &Request) -> Option<Result<(Answer, UnixStream), Failure>> {
-    let mut stream = UnixStream::connect(data.join(SOCKET)).await.ok()?;
-    let answer = tokio::time::timeout(ANSWER_WITHIN, exchange(&mut stream, request)).await;
-    let why = match answer {
-        Ok(Ok(answer)) => return Some(answer.map(|answer| (answer, stream))),
-        Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("{} s have passed", ANSWER_WITHIN.as_secs()),
-    };
-    let data = data.display();
-    Some(Err(Failure::usage(format!(
-        "the node that runs with {data} does not answer ({why}); restart it"
-    ))))
-}
-
-/// [`ask`], where the node has to run.
-pub(crate) async fn ask_running(data: &Path, request: &Request) -> Result<Answer, Failure> {
-    Ok(open(data, request).await?.0)
-}
-
-/// [`ask_running`], which also returns the connection.
-pub(crate) async fn open(data: &Path, request: &Request) -> Result<(Answer, UnixStream), Failure> {
-    converse(data, request).await.unwrap_or_else(|| {
-        if data.is_file() {
-            return Err(not_a_directory(data));
+impl<'a> ControlClient<'a> {
+    /// Fails if no node runs with this data directory.
+    pub(crate) async fn connect(data: &'a Path) -> Result<Self, Failure> {
+        if let Ok(stream) = UnixStream::connect(data.join(SOCKET)).await {
+            return Ok(Self { data, stream });
         }
-        let data = data.display();
-        Err(Failure::negative(format!(
-            "no node runs with {data}; start it with 'kad-node run --data {data}'"
+        let name = data.display();
+        Err(if data.is_file() {
+            Failure::usage(format!(
+                "{name} is a file; give the data directory of a node with --data"
+            ))
+        } else {
+            Failure::negative(format!(
+                "no node runs with {name}; start it with 'kad-node run --data {name}'"
+            ))
+        })
+    }
+
+    pub(crate) async fn request(&mut self, request: Request) -> CommandResult {
+        let exchange = async {
+            write_line(&mut self.stream, &request).await?;
+            let response = read_line(&mut self.stream, MAX_ANSWER).await?;
+            io::Result::Ok(serde_json::from_slice(&response)?)
+        };
+        let reason = match tokio::time::timeout(ANSWER_WITHIN, exchange).await {
+            Ok(Ok(response)) => return response,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("{} s have passed", ANSWER_WITHIN.as_secs()),
+        };
+        let data = self.data.display();
+        Err(Failure::usage(format!(
+            "the node that runs with {data} does not answer ({reason}); restart it"
         )))
-    })
+    }
+
+    /// Sends a request, and deserialises the JSON of the response.
+    pub(crate) async fn query<T: DeserializeOwned>(&mut self, request: Request) -> Result<T, Failure> {
+        let parsed = serde_json::from_value(self.request(request).await?.json);
+        let outdated = |error| format!("the running node has another version ({error}); restart it");
+        parsed.map_err(|error| Failure::usage(outdated(error)))
+    }
 }
 
-/// The error for a file in place of a data directory.
-pub(crate) fn not_a_directory(data: &Path) -> Failure {
-    let data = data.display();
-    Failure::usage(format!(
-        "{data} is a file; give the data directory of a node with --data"
-    ))
-}
-
-/// Fields of an answer that a command reads.
-pub(crate) fn read<T: DeserializeOwned>(answer: Answer) -> Result<T, Failure> {
-    serde_json::from_value(answer.into_json()).map_err(|error| {
-        Failure::usage(format!(
-            "the running node has another version ({error}); restart it"
-        ))
-    })
-}
-
-async fn exchange(stream: &mut UnixStream, request: &Request) -> io::Result<Result<Answer, Failure>> {
-    let mut line = serde_json::to_vec(request)?;
+pub(crate) async fn write_line(stream: &mut UnixStream, message: &impl Serialize) -> io::Result<()> {
+    let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
-    stream.write_all(&line).await?;
-    let mut answer = Vec::new();
-    BufReader::new(stream.take(MAX_ANSWER))
-        .read_until(b'\n', &mut answer)
-        .await?;
-    Ok(serde_json::from_slice(&answer)?)
+    stream.write_all(&line).await
+}
+
+/// Reads a line of at most `limit` bytes.
+pub(crate) async fn read_line(stream: &mut UnixStream, limit: u64) -> io::Result<Vec<u8>> {
+    let (mut reader, mut line) = (BufReader::new(stream.take(limit)), Vec::new());
+    reader.read_until(b'\n', &mut line).await?;
+    Ok(line)
 }
 
 #[cfg(test)]

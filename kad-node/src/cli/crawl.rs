@@ -2,14 +2,14 @@
 
 mod report;
 
+use kad_node::CrawlOptions;
 use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PARALLEL};
-use kad_node::{CrawlOptions, Node};
 
 use super::arguments::ClientArgs;
-use super::client::join_and;
+use super::client::{dht_client, with_own_node};
 use super::parse::parse_count;
 use super::progress::Progress;
-use super::reply::{Answer, Failure};
+use super::reply::{Answer, CommandResult};
 use super::signals::Stop;
 
 #[derive(Debug, clap::Args)]
@@ -34,13 +34,13 @@ fn parse_parallel(text: &str) -> Result<usize, String> {
     number.ok_or_else(|| format!("it must be a number from 1 to {MAX_PARALLEL}"))
 }
 
-pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
+pub(crate) async fn execute(args: Args) -> CommandResult {
     let options = CrawlOptions::default()
         .parallel(args.parallel)
         .max_nodes(args.max_nodes);
-    // Signals are caught from here on. Before the crawl begins they end the command, afterwards only the crawl.
+    // A signal before the crawl begins ends the command; a later one ends only the crawl.
     let mut stop = Stop::new()?;
-    join_and(&args.client.join().await?, async |node: &Node| {
+    with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
         let mut signal = None;
         let stopped = async { signal = Some(stop.signal().await) };
         let bar = Progress::nodes("crawling");

@@ -6,7 +6,6 @@ pub(super) mod serve;
 pub(super) mod spec;
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -17,7 +16,7 @@ use futures::future::join_all;
 use kad_core::NodeId;
 use kad_net::quic::{Connection, Stream};
 use kad_node::Node;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -26,12 +25,12 @@ use tokio::time::timeout;
 use self::link::Link;
 use self::spec::{Spec, Target};
 use super::arguments::PeerArgs;
-use super::client::with_calling_node;
-use super::connect::reach;
-use super::invitation::{self, Given};
+use super::client::with_own_node;
+use super::connect::{dialer, reach};
+use super::invitation;
 use super::paths::PathLog;
 use super::pipe::{Local, splice};
-use super::reply::{self, Answer, Failure, aside};
+use super::reply::{self, Answer, CommandResult, Failure, aside};
 use super::signals::Stop;
 
 /// TCP connections that are forwarded at a time: the limit on streams of a connection. The next one waits.
@@ -43,7 +42,7 @@ const ATTEMPTS: u32 = 2;
 /// Limit on the wait for a free stream. The peer allows another one some round trips after the last one was closed.
 const OPENED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The pause after a failed accept: the process has too many open files.
+/// Delay after a failed accept, which means that the process has too many open files.
 const PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
@@ -56,8 +55,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 )]
 pub(crate) struct ForwardingArgs {
     /// Id of the peer, or the invitation that it prints
-    #[arg(value_name = "ID|INVITATION", value_parser = invitation::parse)]
-    peer: Given,
+    #[arg(value_name = "ID|INVITATION")]
+    peer: String,
     /// Local port and the target port at the peer, as in `ssh -L`; port 0 is any free port
     #[arg(value_name = "[ADDRESS:]PORT:[HOST:]PORT", required = true)]
     forwards: Vec<Spec>,
@@ -65,15 +64,12 @@ pub(crate) struct ForwardingArgs {
     own: PeerArgs,
 }
 
-pub(crate) async fn forward(args: ForwardingArgs) -> Result<Answer, Failure> {
-    let ForwardingArgs { peer, forwards, own } = args;
-    let invitation = peer.map_err(Failure::usage)?;
-    let (id, keypair) = (invitation.peer, invitation.keypair(own.identity.as_deref())?);
-    // Signals are caught from here on.
+pub(crate) async fn forward(args: ForwardingArgs) -> CommandResult {
+    let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
     let mut stop = Stop::new()?;
     // A port in use is reported before the first request.
     let mut listening = Vec::new();
-    for spec in forwards {
+    for mut spec in args.forwards {
         let failed = |error: io::Error| {
             let remedy = match error.kind() {
                 io::ErrorKind::AddrNotAvailable => "give an address of this machine, or leave it out",
@@ -82,19 +78,14 @@ pub(crate) async fn forward(args: ForwardingArgs) -> Result<Answer, Failure> {
             Failure::usage(format!("{} cannot be used: {error}; {remedy}", spec.local))
         };
         let listener = TcpListener::bind(spec.local).await.map_err(failed)?;
-        let local = listener.local_addr().map_err(failed)?;
-        listening.push((listener, local, spec.target));
+        spec.local = listener.local_addr().map_err(failed)?;
+        listening.push((listener, spec));
     }
-    with_calling_node(&own.client, keypair, async move |node| {
+    let builder = dialer(&args.own.client.settings().await?, keypair)?;
+    with_own_node(builder, async move |node| {
         let began = Instant::now();
-        let (connection, found) = tokio::select! {
-            reached = reach(node, id, request::protocol()) => reached?,
-            signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        };
-        let forwards: Vec<_> = (listening.iter())
-            .map(|(_, local, target)| (*local, target.clone()))
-            .collect();
-        announce(id, &forwards);
+        let (connection, found) = stop.interruptible(reach(node, id, request::protocol())).await?;
+        announce(id, listening.iter().map(|(_, spec)| spec));
         let forwarder = Arc::new(Forwarder {
             node: node.clone(),
             id,
@@ -106,38 +97,34 @@ pub(crate) async fn forward(args: ForwardingArgs) -> Result<Answer, Failure> {
         });
         let mut forwarded: Vec<_> = listening.iter().map(|_| JoinSet::new()).collect();
         let accepting = (listening.into_iter().zip(&mut forwarded))
-            .map(|((listener, _, target), forwarded)| forwarder.clone().accept(listener, target, forwarded));
+            .map(|((listener, spec), tasks)| forwarder.clone().accept(listener, spec.target, tasks));
         tokio::select! {
             _ = join_all(accepting) => {}
-            () = stop.wait() => {}
+            _ = stop.signal() => {}
         }
         // Connections that have just ended are still counted.
         for forwarded in &mut forwarded {
             forwarded.shutdown().await;
         }
-        let mut fields = forwarder.path_log.json();
+        let mut fields = forwarder.path_log.json(id);
         let done = forwarder.done.load(Ordering::Relaxed);
         let failed = forwarder.failed.load(Ordering::Relaxed);
-        fields.insert("peer".to_owned(), id.to_string().into());
-        fields.insert("connections".to_owned(), done.into());
-        fields.insert("failed".to_owned(), failed.into());
+        fields["connections"] = done.into();
+        fields["failed"] = failed.into();
         let text = format!("{done} connections were forwarded, {failed} failed");
-        Ok(Answer::new(Value::Object(fields), text))
+        Ok(Answer::new(fields, text))
     })
     .await
 }
 
-fn announce(id: NodeId, forwards: &[(SocketAddr, Target)]) {
-    let fields: Vec<_> = (forwards.iter())
-        .map(|(local, target)| json!({ "listen": local.to_string(), "target": target.to_string() }))
-        .collect();
-    let text: Vec<_> = (forwards.iter())
-        .map(|(local, target)| format!("{local} is forwarded to {target} at {id}"))
-        .collect();
-    reply::item(
-        &json!({ "peer": id.to_string(), "forwards": fields }),
-        text.join("\n"),
-    );
+fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a Spec>) {
+    let (mut forwards, mut lines) = (Vec::new(), Vec::new());
+    for Spec { local, target } in specs {
+        forwards.push(json!({ "listen": local.to_string(), "target": target.to_string() }));
+        lines.push(format!("{local} is forwarded to {target} at {id}"));
+    }
+    let fields = json!({ "peer": id.to_string(), "forwards": forwards });
+    reply::item(&fields, lines.join("\n"));
 }
 
 struct Forwarder {
@@ -152,10 +139,7 @@ struct Forwarder {
 
 impl Forwarder {
     async fn accept(self: Arc<Self>, listener: TcpListener, target: Target, forwarded: &mut JoinSet<()>) {
-        loop {
-            let Ok(permit) = self.permits.clone().acquire_owned().await else {
-                return;
-            };
+        while let Ok(permit) = self.permits.clone().acquire_owned().await {
             let (socket, from) = tokio::select! {
                 Some(_) = forwarded.join_next() => continue,
                 accepted = listener.accept() => match accepted {
@@ -171,15 +155,14 @@ impl Forwarder {
             forwarded.spawn(async move {
                 let outcome = forwarder.forward(socket, &target).await;
                 drop(permit);
-                match outcome {
-                    Ok(()) => {
-                        forwarder.done.fetch_add(1, Ordering::Relaxed);
-                    }
+                let counter = match outcome {
+                    Ok(()) => &forwarder.done,
                     Err(why) => {
                         aside(&format!("{from} was not forwarded to {target}: {why}"));
-                        forwarder.failed.fetch_add(1, Ordering::Relaxed);
+                        &forwarder.failed
                     }
-                }
+                };
+                counter.fetch_add(1, Ordering::Relaxed);
             });
         }
     }
@@ -188,10 +171,8 @@ impl Forwarder {
         // If no stream can be opened, the connection is reset: a regular end would look like an empty answer.
         let local = Local::new(socket);
         let stream = self.stream(target).await?;
-        let (sent, received) = (
-            |length| self.path_log.sent(length),
-            |length| self.path_log.received(length),
-        );
+        let sent = |length| self.path_log.sent(length);
+        let received = |length| self.path_log.received(length);
         let spliced = splice(stream, local, sent, received).await;
         spliced.map_err(|error| format!("the connection failed: {error}"))
     }
@@ -210,8 +191,8 @@ impl Forwarder {
         Err(lost.map(|(_, why)| why).unwrap_or_default())
     }
 
-    /// The connection to the peer. It is replaced if it has ended, or if it has the number in `lost`, for the reason
-    /// there.
+    /// The connection to the peer. It is replaced if it has ended, or if `lost`, the generation and error of a
+    /// connection on which a request has failed, refers to it.
     async fn connection(&self, lost: Option<(u64, String)>) -> Result<(Connection, u64), String> {
         let ended = |connection: &Connection, number| {
             let error = connection.closed().now_or_never().map(|error| error.to_string());
@@ -223,7 +204,7 @@ impl Forwarder {
         let again = async |why: String| {
             aside(&format!("{why}; connecting again"));
             let reached = reach(&self.node, self.id, request::protocol()).await;
-            let (again, _) = reached.map_err(|failure| failure.sentence().to_owned())?;
+            let (again, _) = reached.map_err(|failure| failure.sentence)?;
             self.path_log.turn_to(&again);
             Ok(again)
         };
@@ -233,11 +214,16 @@ impl Forwarder {
 
 /// Opens a stream to the target. The inner error is the reason of the peer.
 async fn ask(connection: &Connection, target: &Target) -> io::Result<Result<Stream, String>> {
-    let opening = timeout(OPENED_WITHIN, connection.open()).await.map_err(|_| {
-        let why = format!("no stream became free within {} s", OPENED_WITHIN.as_secs());
-        io::Error::new(io::ErrorKind::TimedOut, why)
-    })?;
-    let mut stream = opening.map_err(io::Error::other)?;
+    let timed_out = |_| {
+        io::Error::other(format!(
+            "no stream became free within {} s",
+            OPENED_WITHIN.as_secs()
+        ))
+    };
+    let opened = timeout(OPENED_WITHIN, connection.open())
+        .await
+        .map_err(timed_out)?;
+    let mut stream = opened.map_err(io::Error::other)?;
     let asked = request::ask(&mut stream, target).await?;
     Ok(asked.map(|()| stream))
 }

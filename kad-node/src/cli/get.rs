@@ -10,11 +10,9 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::arguments::ClientArgs;
-use super::client::{named_instead, with_node};
-use super::lists::ItemReporter;
+use super::client::{hint_at_kind, with_node};
 use super::parse::parse_bytes;
-use super::progress::Progress;
-use super::reply::{Answer, Failure, NEGATIVE, with_expiry};
+use super::reply::{Answer, CommandResult, Failure, with_expiry};
 use super::streams::{Sink, Source};
 use super::transfer;
 
@@ -30,8 +28,8 @@ use super::transfer;
 )]
 pub(crate) struct GetArgs {
     /// Key of the file, as 'kad-node put' prints it; - reads it from standard input
-    #[arg(value_name = "KEY|-", value_parser = parse_name, required_unless_present = "list")]
-    name: Option<Name>,
+    #[arg(value_name = "KEY|-", required_unless_present = "list")]
+    name: Option<String>,
     /// Fetch the files of this list: lines with a key and a name, as 'kad-node put' prints them; - is standard input
     #[arg(long, value_name = "FILE|-", conflicts_with = "name", requires = "output")]
     list: Option<PathBuf>,
@@ -45,67 +43,35 @@ pub(crate) struct GetArgs {
     client: ClientArgs,
 }
 
-/// The KEY argument. clap repeats invalid arguments in its errors, and this one may contain most of a secret. So it is
-/// checked later.
-#[derive(Debug, Clone)]
-enum Name {
-    Given(Reference),
-    StandardInput,
-    Invalid(ReferenceError),
-}
-
 /// Limit on a key from standard input: 129 characters, and white space.
 const MAX_REFERENCE: usize = 256;
 
-fn parse_name(text: &str) -> Result<Name, std::convert::Infallible> {
-    Ok(match text {
-        "-" => Name::StandardInput,
-        text => text.parse().map_or_else(Name::Invalid, Name::Given),
-    })
-}
-
-impl Name {
-    async fn reference(self) -> Result<Reference, Failure> {
-        let read = match self {
-            Self::Given(reference) => return Ok(reference),
-            Self::Invalid(error) => Err(error),
-            Self::StandardInput => {
-                let mut source = Source::open(Path::new("-")).await?;
-                let bytes = Zeroizing::new(source.read_all(MAX_REFERENCE).await?);
-                let text = std::str::from_utf8(&bytes).map_err(|_| ReferenceError::Key);
-                text.and_then(|text| text.trim_start_matches('\u{feff}').trim().parse())
-            }
-        };
-        read.map_err(|error| Failure::usage(error.to_string()))
+/// Reads the KEY argument. This is no value parser, because clap repeats invalid arguments in its errors, and this one
+/// may contain a secret.
+async fn read_reference(argument: &str) -> Result<Reference, Failure> {
+    if argument != "-" {
+        return argument.parse().map_err(Failure::usage);
     }
+    let mut source = Source::open(Path::new("-")).await?;
+    let bytes = Zeroizing::new(source.read_all(MAX_REFERENCE).await?);
+    let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage(ReferenceError::Key))?;
+    let text = text.trim_start_matches('\u{feff}').trim();
+    text.parse().map_err(Failure::usage)
 }
 
-pub(crate) async fn get(args: GetArgs) -> Result<Answer, Failure> {
+pub(crate) async fn get(args: GetArgs) -> CommandResult {
     let options = FetchOptions::default().max_bytes(args.max_bytes.unwrap_or(u64::MAX));
     let (client, output) = (&args.client, args.output.as_deref());
     if let (Some(list), Some(directory)) = (&args.list, output) {
-        let (wanted, output) = many::wanted(list, directory).await?;
-        return with_node(client, async |node| {
-            let mut reporter = ItemReporter::new("fetching", wanted.len());
-            many::get(node, wanted, options, &output, &mut reporter).await;
-            reporter.end(json!({}), "files", "fetched")
-        })
-        .await;
+        return many::get(client, list, directory, options).await;
     }
-    let name = args
-        .name
-        .ok_or_else(|| Failure::usage("the key is missing; give a KEY, or --list FILE"))?;
-    let file = name.reference().await?;
+    let missing = || Failure::usage("the key is missing; give a KEY, or --list FILE");
+    let file = read_reference(&args.name.ok_or_else(missing)?).await?;
     let sink = Sink::open(output)?;
     with_node(client, async |node| {
-        let progress = Progress::bytes("fetching", None);
-        let fetched = transfer::get(node, &file, options, sink, &progress).await;
-        drop(progress);
-        let fetched = match fetched {
-            Err(failure) if failure.code == NEGATIVE => {
-                return Err(failure.and_if_any(named_instead(node, file.key.to_bytes()).await));
-            }
-            fetched => fetched?,
+        let fetched = match transfer::get(node, &file, options, sink).await {
+            Ok(fetched) => fetched,
+            Err(failure) => return Err(hint_at_kind(node, file.key.to_bytes(), failure).await),
         };
         let fields = json!({
             "key": file.key.to_string(),

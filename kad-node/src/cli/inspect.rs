@@ -6,14 +6,15 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatClass;
 use kad_net::quic::QuicAddress;
-use kad_node::{NodeAddresses, Peer};
+use kad_node::{Mdns, NodeAddresses, Peer};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
-use super::client::{named_instead, with_lone_node, with_node};
+use super::client::{self, client, hint_at_kind, with_node};
+use super::key::own_key;
 use super::parse::{millis, parse_key, parse_node_id};
-use super::reply::{Answer, Failure, table};
-use super::stored::{addresses, contact_json};
+use super::reply::{Answer, CommandResult, Failure, table};
+use super::stored::{addresses, contact_json, contact_list};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node find-node ID --bootstrap 192.0.2.7:4000")]
@@ -25,22 +26,19 @@ pub(crate) struct FindNodeArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn find_node(args: FindNodeArgs) -> Result<Answer, Failure> {
+pub(crate) async fn find_node(args: FindNodeArgs) -> CommandResult {
     let (id, client) = (args.id, &args.client);
     with_node(client, async |node| {
         let Some(found) = node.find_node(id).await? else {
             let failure = Failure::negative(format!("no node with the id {id} was found"));
-            return Err(failure.and_if_any(named_instead(node, id.to_bytes()).await));
+            return Err(hint_at_kind(node, id.to_bytes(), failure).await);
         };
         // A node that shuts down publishes an empty peer record.
-        let has_stopped = found
-            .peer_record
-            .as_ref()
-            .is_none_or(|peer_record| peer_record.is_nowhere());
-        match found.contact.is_none() && has_stopped {
-            true => Err(Failure::negative(format!("the node {id} has shut down"))),
-            false => Ok(whereabouts(id, &found)),
+        let record = found.peer_record.as_ref();
+        if found.contact.is_none() && record.is_none_or(|record| record.is_nowhere()) {
+            return Err(Failure::negative(format!("the node {id} has shut down")));
         }
+        Ok(whereabouts(id, &found))
     })
     .await
 }
@@ -101,30 +99,20 @@ pub(crate) struct ClosestArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn closest(args: ClosestArgs) -> Result<Answer, Failure> {
+pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
     let (target, client) = (args.target, &args.client);
     with_node(client, async |node| {
         let closest = node.closest(target).await?;
-        let mut table = table(&["common prefix, bits", "node id", "addresses"]);
-        let mut all = Vec::new();
-        for contact in &closest.contacts {
-            let bits = target.distance(contact.id.to_key()).leading_zeros();
-            table.add_row([
-                bits.to_string(),
-                contact.id.to_string(),
-                contact.address.to_string(),
-            ]);
-            let mut fields = contact_json(contact);
-            fields["prefix_bits"] = json!(bits);
-            all.push(fields);
-        }
+        let prefix = |id: NodeId| target.distance(id.to_key()).leading_zeros();
+        let contacts = closest.contacts.into_iter();
+        let (all, text) = contact_list(contacts.map(|contact| (prefix(contact.id), contact)));
         let fields = json!({
             "key": target.to_string(),
             "closest": all,
             "requests": closest.effort.requests,
             "took_ms": closest.effort.took.as_millis() as u64,
         });
-        Ok(Answer::new(fields, table.trim_fmt()))
+        Ok(Answer::new(fields, text))
     })
     .await
 }
@@ -139,12 +127,14 @@ pub(crate) struct PingArgs {
     network: NetworkArgs,
 }
 
-pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
+pub(crate) async fn ping(args: PingArgs) -> CommandResult {
     let peer = args.peer;
-    peer.resolve()
-        .await
-        .map_err(|why| Failure::usage(format!("{why}; check the name, or give an IP address")))?;
-    with_lone_node(&args.network, async |node| {
+    let resolved = peer.resolve().await;
+    resolved.map_err(|why| Failure::usage(why).and("check the name, or give an IP address"))?;
+    // This node does not join the network.
+    let builder = client(args.network.settings()?.network_builder()?, own_key(None)?);
+    let node = builder.mdns(Mdns::Off).spawn().await?;
+    client::run(&node, std::future::pending(), async |node| {
         // The handshake comes first, so that the ping takes one round trip.
         let identified = node.identify(&peer).await.map_err(Failure::from);
         let advice = "check the address, that the node runs there, and that --network and its secret are the same";

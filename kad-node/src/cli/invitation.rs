@@ -7,69 +7,54 @@ use std::fmt;
 use std::path::Path;
 
 use kad_core::{Key, Keypair, NodeId};
-use kad_node::identity;
 use zeroize::Zeroizing;
 
-use super::arguments::own_key;
+use super::key::own_key;
 use super::parse::parse_node_id;
 use super::reply::Failure;
 
 /// The id of a peer to connect to, and the key that it admits, if the id came in an invitation.
 #[derive(Debug, Clone)]
 pub(crate) struct Invitation {
-    pub(crate) peer: NodeId,
+    peer: NodeId,
     keypair: Option<Keypair>,
 }
 
-/// The peer argument. clap repeats invalid arguments in its errors, and this one may contain most of a secret. So it is
-/// checked later.
-pub(crate) type Given = Result<Invitation, String>;
-
-pub(crate) fn parse(text: &str) -> Result<Given, std::convert::Infallible> {
-    Ok(read(text))
+/// Reads the peer argument of a command. Returns the peer's id and the key to connect with: that of the invitation, or
+/// else that of `identity`.
+///
+/// This is no value parser, because clap repeats invalid arguments in its errors, and this one may contain a secret.
+pub(crate) fn peer_and_key(text: &str, identity: Option<&Path>) -> Result<(NodeId, Keypair), Failure> {
+    let Invitation { peer, keypair } = read(text).map_err(Failure::usage)?;
+    match (keypair, identity) {
+        (Some(_), Some(_)) => Err(Failure::usage(
+            "an invitation contains a key; remove --identity, or give only the id before the #",
+        )),
+        (Some(keypair), None) => Ok((peer, keypair)),
+        (None, identity) => Ok((peer, own_key(identity)?)),
+    }
 }
 
-fn read(text: &str) -> Given {
-    let (peer, secret) = match text.split_once('#') {
-        Some((peer, secret)) => (peer, Some(secret)),
-        None => (text, None),
-    };
-    let keypair = secret.map(|secret| {
-        let secret: Key = secret
-            .parse()
-            .map_err(|_| "the invitation is incomplete: 64 hexadecimal digits must follow the #")?;
-        Ok::<_, String>(Keypair::from_secret(&Zeroizing::new(secret.to_bytes())))
-    });
-    Ok(Invitation {
-        peer: parse_node_id(peer)?,
-        keypair: keypair.transpose()?,
-    })
+fn read(text: &str) -> Result<Invitation, String> {
+    let mut parts = text.splitn(2, '#');
+    let peer = parse_node_id(parts.next().unwrap_or_default())?;
+    let secret = parts.next().map(str::parse::<Key>).transpose();
+    let secret =
+        secret.map_err(|_| "the invitation is incomplete: 64 hexadecimal digits must follow the #")?;
+    let keypair = secret.map(|secret| Keypair::from_secret(&Zeroizing::new(secret.to_bytes())));
+    Ok(Invitation { peer, keypair })
 }
 
 impl Invitation {
-    /// A new invitation to this node.
-    pub(crate) fn new(node: NodeId) -> Result<Self, Failure> {
-        let keypair = identity::generate(0).map_err(|error| Failure::usage(error.to_string()))?;
-        Ok(Self {
-            peer: node,
-            keypair: Some(keypair),
-        })
+    /// Generates an invitation to connect to `peer`.
+    pub(crate) fn new(peer: NodeId) -> Result<Self, Failure> {
+        let keypair = Some(own_key(None)?);
+        Ok(Self { peer, keypair })
     }
 
     /// The id of the invited peer.
     pub(crate) fn invited(&self) -> Option<NodeId> {
         self.keypair.as_ref().map(Keypair::node_id)
-    }
-
-    /// The key to connect with: that of the invitation, or else that of the command.
-    pub(crate) fn keypair(&self, own: Option<&Path>) -> Result<Keypair, Failure> {
-        match (&self.keypair, own) {
-            (Some(_), Some(_)) => Err(Failure::usage(
-                "an invitation contains a key; remove --identity, or give only the id before the #",
-            )),
-            (Some(keypair), None) => Ok(keypair.clone()),
-            (None, own) => own_key(own),
-        }
     }
 }
 

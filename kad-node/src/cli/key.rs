@@ -1,4 +1,4 @@
-//! `key new` and `key show`. The secret is never printed.
+//! Key files: `key new`, `key show`, and reading them for other commands. The secret is never printed.
 
 use std::path::{Path, PathBuf};
 
@@ -7,12 +7,11 @@ use kad_core::Keypair;
 use kad_node::identity;
 use serde_json::json;
 
-use super::arguments::read_key;
-use super::reply::{Answer, Failure};
+use super::reply::{Answer, CommandResult, Failure, aside};
 
 const DEFAULT_FILE: &str = "kad.key";
 
-/// 2^32 tries of 12 µs take more than half a day.
+/// Limit on `--puzzle-bits`: 2^32 tries of 12 µs take more than half a day.
 const MAX_PUZZLE_BITS: i64 = 32;
 
 #[derive(Debug, Subcommand)]
@@ -40,23 +39,23 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) fn execute(command: Command) -> Result<Answer, Failure> {
+pub(crate) fn execute(command: Command) -> CommandResult {
     match command {
         Command::New { out, puzzle_bits } => {
             // Checked before the puzzle, which may take hours.
             if out.symlink_metadata().is_ok() {
-                return Err(refused(&identity::KeyFileError::Exists { path: out }));
+                return Err(refused(identity::KeyFileError::Exists { path: out }));
             }
-            let keypair = identity::generate(puzzle_bits).map_err(|e| refused(&e))?;
-            identity::write_new(&out, &keypair).map_err(|e| refused(&e))?;
+            let keypair = identity::generate(puzzle_bits).map_err(refused)?;
+            identity::write_new(&out, &keypair).map_err(refused)?;
             Ok(describe(&out, &keypair))
         }
         Command::Show { file } => Ok(describe(&file, &read_key(&file)?)),
     }
 }
 
-fn refused(error: &identity::KeyFileError) -> Failure {
-    Failure::usage(format!("{error}; give another name with --out"))
+fn refused(error: identity::KeyFileError) -> Failure {
+    Failure::usage(error).and("give another name with --out")
 }
 
 fn describe(file: &Path, keypair: &Keypair) -> Answer {
@@ -71,4 +70,35 @@ fn describe(file: &Path, keypair: &Keypair) -> Answer {
         }),
         format!("file        {file}\nnode id     {id}\npublic key  {public}"),
     )
+}
+
+/// The identity of a client: the given key, or a new one. Only servers need to solve the puzzle of the network.
+pub(crate) fn own_key(file: Option<&Path>) -> Result<Keypair, Failure> {
+    match file {
+        Some(path) => read_key(path),
+        None => identity::generate(0).map_err(Failure::usage),
+    }
+}
+
+pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
+    if path.join("key").is_file() {
+        let path = path.display();
+        return Err(Failure::usage(format!(
+            "{path} is a data directory; its key file is {path}/key"
+        )));
+    }
+    read_secret(path)
+        .map_err(|error| Failure::usage(error).and("make a key file with 'kad-node key new --out FILE'"))
+}
+
+/// Reads a key file, and warns if other users can read it.
+pub(crate) fn read_secret(path: &Path) -> Result<Keypair, identity::KeyFileError> {
+    let keypair = identity::read(path)?;
+    // `identity::read` logs the warning, but most commands have no log.
+    if !tracing::enabled!(tracing::Level::WARN)
+        && let Some(warning) = identity::exposure(path)
+    {
+        aside(&format!("warning: {warning}"));
+    }
+    Ok(keypair)
 }

@@ -8,16 +8,17 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
+use std::str::FromStr as _;
 
 use clap::Args;
 use kad_core::Key;
-use kad_node::files::{Reference, ReferenceError};
-use serde_json::Value;
+use kad_node::files::Reference;
+use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::parse::parse_key;
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure};
+use super::reply::{self, Answer, CommandResult, Failure};
 use super::streams::Source;
 use super::untrusted::{Untrusted, unescape};
 
@@ -74,24 +75,21 @@ pub(crate) async fn read<T>(
     let mut source = Source::open(path).await?;
     // A list of keys may contain secrets.
     let bytes = Zeroizing::new(source.read_all(MAX_LIST).await?);
-    let name = match path == Path::new("-") {
-        true => "standard input".to_owned(),
-        false => path.display().to_string(),
-    };
+    let name = &source.name;
     let bytes = bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&bytes);
     let mut lines = Vec::new();
     for (line, number) in bytes.split(|byte| *byte == b'\n').zip(1..) {
         if !line.trim_ascii().is_empty() {
-            let item = item(line).map_err(|why| invalid(&name, number, &why))?;
+            let item = item(line).map_err(|why| invalid(name, number, &why))?;
             lines.push(Line { number, item });
         }
     }
-    match lines.is_empty() {
-        true => Err(Failure::usage(format!(
+    if lines.is_empty() {
+        return Err(Failure::usage(format!(
             "{name} is empty; give a list with one item on each line"
-        ))),
-        false => Ok(lines),
+        )));
     }
+    Ok(lines)
 }
 
 fn invalid(list: &str, number: usize, why: &str) -> Failure {
@@ -118,9 +116,7 @@ pub(crate) fn key(line: &[u8]) -> Result<Key, String> {
 pub(crate) fn wanted(line: &[u8]) -> Result<Wanted, String> {
     let (reference, name) = split(line)?;
     // The error does not repeat the text, which may be most of a secret.
-    let file: Reference = reference
-        .parse()
-        .map_err(|error: ReferenceError| error.to_string())?;
+    let file = Reference::from_str(reference).map_err(|error| error.to_string())?;
     let path = match name.as_os_str().is_empty() {
         true => PathBuf::from(file.key.to_string()),
         false => inside(&name)?,
@@ -128,7 +124,7 @@ pub(crate) fn wanted(line: &[u8]) -> Result<Wanted, String> {
     Ok(Wanted { file, path })
 }
 
-/// A line that [`wanted`] and [`key`] read.
+/// Formats a line that [`wanted`] and [`key`] can read.
 pub(crate) fn line(reference: &str, name: &Path) -> String {
     let name = Untrusted(name.as_os_str().as_bytes());
     match name.is_printable() && !name.0.first().is_some_and(u8::is_ascii_whitespace) {
@@ -190,26 +186,18 @@ pub(crate) struct ItemReporter {
     total: usize,
     done: usize,
     failed: usize,
-    only_failures: bool,
+    /// Whether successes are only counted, because they were reported before.
+    pub(crate) only_failures: bool,
 }
 
 impl ItemReporter {
     pub(crate) fn new(what: &'static str, total: usize) -> Self {
-        let progress = Progress::items(what, total);
         Self {
-            progress,
+            progress: Progress::items(what, total),
             total,
             done: 0,
             failed: 0,
             only_failures: false,
-        }
-    }
-
-    /// A ledger for items that were reported before.
-    pub(crate) fn of_failures(what: &'static str, total: usize) -> Self {
-        Self {
-            only_failures: true,
-            ..Self::new(what, total)
         }
     }
 
@@ -220,12 +208,12 @@ impl ItemReporter {
         self.count();
     }
 
-    /// Text goes to standard error, so that standard output is a list of the items that succeeded.
+    /// Reports a failure. Text goes to standard error, so that standard output is a list of the items that succeeded.
     pub(crate) fn bad(&mut self, mut fields: Value, name: &str, why: &Failure) {
-        fields["error"] = why.sentence().into();
+        fields["error"] = json!(why.sentence);
         self.progress.aside(|| match reply::is_json() {
             true => reply::line(fields.to_string()),
-            false => reply::aside(&format!("{name}: {}", why.sentence())),
+            false => reply::aside(&format!("{name}: {}", why.sentence)),
         });
         self.failed += 1;
         self.count();
@@ -237,12 +225,12 @@ impl ItemReporter {
     }
 
     /// The summary. `what` is a plural noun, such as "files", and `verb` a participle, such as "stored".
-    pub(crate) fn end(self, mut fields: Value, what: &str, verb: &str) -> Result<Answer, Failure> {
+    pub(crate) fn end(self, mut fields: Value, what: &str, verb: &str) -> CommandResult {
         drop(self.progress);
         match self.failed {
             0 => {
                 fields[what] = self.done.into();
-                Ok(Answer::new(fields, String::new()))
+                Ok(Answer::json_only(fields))
             }
             failed => Err(Failure::negative(format!(
                 "{failed} of {} {what} could not be {verb}, for the reasons above; try again with these",
@@ -329,25 +317,25 @@ mod tests {
         let failure = read(&list, super::key).await.unwrap_err();
         assert!(
             failure
-                .sentence()
+                .sentence
                 .starts_with(&format!("line 5 of {}: ", list.display()))
         );
         std::fs::write(&list, format!("\n{key}\r\n{key} a\n{key} ./a")).unwrap();
         assert_eq!(read(&list, super::key).await.unwrap().len(), 3);
         let lines = read(&list, wanted).await.unwrap();
         let sentence = check_paths(&list, &lines).unwrap_err();
-        assert!(sentence.sentence().contains("line 4") && sentence.sentence().contains("line 3"));
+        assert!(sentence.sentence.contains("line 4") && sentence.sentence.contains("line 3"));
         std::fs::write(&list, " \n\n").unwrap();
         assert!(
             read(&list, wanted)
                 .await
                 .unwrap_err()
-                .sentence()
+                .sentence
                 .contains("is empty")
         );
         std::fs::write(&list, [0xff, b'\n']).unwrap();
         let sentence = read(&list, wanted).await.unwrap_err();
-        assert!(sentence.sentence().contains("begin with a key"));
+        assert!(sentence.sentence.contains("begin with a key"));
         std::fs::write(&list, format!("\u{feff}{key}\r\n")).unwrap();
         assert_eq!(read(&list, super::key).await.unwrap().len(), 1);
     }

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
 use super::parse::{parse_public_key, parse_short};
-use super::reply::{self, Answer, Failure, with_expiry};
+use super::reply::{self, Answer, CommandResult, Failure, with_expiry};
 use super::stored::{stored_json, stored_text};
 use super::streams::{Sink, Source};
 use super::transfer::written;
@@ -66,7 +66,7 @@ pub(crate) struct PutArgs {
     store: StoreArgs,
 }
 
-pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
+pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let PutArgs { own, file, .. } = args;
     let owner = own.signer.keypair()?;
     let mut source = Source::open(&file).await?;
@@ -97,7 +97,7 @@ pub(crate) struct DeleteArgs {
     quorum: u16,
 }
 
-pub(crate) async fn delete(args: DeleteArgs) -> Result<Answer, Failure> {
+pub(crate) async fn delete(args: DeleteArgs) -> CommandResult {
     let DeleteArgs { own, quorum } = args;
     let owner = own.signer.keypair()?;
     let mut options = MutableOptions::default();
@@ -137,11 +137,8 @@ pub(crate) struct GetArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn get(args: GetArgs) -> Result<Answer, Failure> {
-    let RecordArgs {
-        public_key: owner,
-        salt,
-    } = args.record;
+pub(crate) async fn get(args: GetArgs) -> CommandResult {
+    let (owner, salt) = (args.record.public_key, args.record.salt);
     let (client, output) = (&args.client, args.output.as_deref());
     let mut sink = Sink::open(output)?;
     with_node(client, async |node| {

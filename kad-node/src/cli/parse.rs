@@ -16,10 +16,10 @@ pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
 /// A duration of at least one second, the resolution of lifetimes.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|e| format!("{e} (as in 90s, 10m, 24h or 7d)"))?;
-    match duration < Duration::from_secs(1) {
-        true => Err("the shortest duration is 1s".to_owned()),
-        false => Ok(duration),
+    if duration < Duration::from_secs(1) {
+        return Err("the shortest duration is 1s".to_owned());
     }
+    Ok(duration)
 }
 
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
@@ -72,12 +72,11 @@ pub(crate) fn parse_public_key(text: &str) -> Result<PublicKey, String> {
 pub(crate) fn date(time: UnixTime) -> String {
     /// The last second of the year 9999.
     const LAST: u64 = 253_402_300_799;
-    match time.as_secs() > LAST {
-        true => format!("{} seconds after 1970", time.as_secs()),
-        false => {
-            let at = UNIX_EPOCH + Duration::from_secs(time.as_secs());
-            humantime::format_rfc3339_seconds(at).to_string()
+    match time.as_secs() {
+        secs @ ..=LAST => {
+            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs)).to_string()
         }
+        secs => format!("{secs} seconds after 1970"),
     }
 }
 

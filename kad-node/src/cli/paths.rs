@@ -1,14 +1,13 @@
 //! Reports the paths of a connection while it lasts, and at its end.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kad_core::NodeId;
 use kad_net::quic::{Connection, PathKind, PathReport};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 
 use super::parse::millis;
 use super::reply::notice;
@@ -16,72 +15,39 @@ use super::reply::notice;
 /// Paths in the report; further ones are only counted.
 const MAX_LISTED: usize = 256;
 
-/// The path at some time.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Way {
-    /// `None` if there was no path.
-    kind: Option<PathKind>,
-    remote: Option<SocketAddr>,
-    relay: Option<NodeId>,
-    rtt: Option<Duration>,
-    why: Arc<str>,
-}
-
-impl From<&PathReport> for Way {
-    fn from(report: &PathReport) -> Self {
-        Self {
-            kind: report.kind,
-            remote: report.remote,
-            relay: report.relay,
-            rtt: report.rtt,
-            why: report.why.clone(),
-        }
+/// Describes a change of path. `connected` is the time that it took to connect, for the first path.
+fn describe(path: &PathReport, connected: Option<Duration>) -> String {
+    let Some(kind) = path.kind else {
+        return "the path is lost; looking for another one".to_owned();
+    };
+    let relay = match (path.relay, path.remote) {
+        (Some(relay), _) => format!("relay {relay}"),
+        (None, Some(remote)) => format!("relay {remote}"),
+        (None, None) => "a relay".to_owned(),
+    };
+    let at = path
+        .remote
+        .map_or_else(String::new, |remote| format!("{remote}, "));
+    let rtt = path
+        .rtt
+        .map_or_else(String::new, |rtt| format!(", {} ms", rtt.as_millis()));
+    match (kind, connected.map(|after| after.as_millis())) {
+        (PathKind::Relayed, Some(after)) => format!("connected through {relay} after {after} ms"),
+        (PathKind::Relayed, None) => format!("through {relay} now"),
+        (kind, Some(after)) => format!("connected: {at}{kind}, after {after} ms"),
+        (kind, None) => format!("direct now: {at}{kind}{rtt}"),
     }
 }
 
-impl Way {
-    fn is_direct(&self) -> bool {
-        self.kind.is_some_and(|kind| kind != PathKind::Relayed)
-    }
-
-    /// A line of text. `connected`: for the first path, the time that it took.
-    fn line(&self, connected: Option<Duration>) -> String {
-        let Some(kind) = self.kind else {
-            return "the path is lost; looking for another one".to_owned();
-        };
-        let whom = match (self.relay, self.remote) {
-            (Some(relay), _) => format!("relay {relay}"),
-            (None, Some(remote)) => format!("relay {remote}"),
-            (None, None) => "a relay".to_owned(),
-        };
-        let at = self
-            .remote
-            .map_or_else(String::new, |remote| format!("{remote}, "));
-        match (kind, connected) {
-            (PathKind::Relayed, Some(after)) => {
-                format!("connected through {whom} after {} ms", after.as_millis())
-            }
-            (PathKind::Relayed, None) => format!("through {whom} now"),
-            (kind, Some(after)) => format!("connected: {at}{kind}, after {} ms", after.as_millis()),
-            (kind, None) => {
-                let rtt = self
-                    .rtt
-                    .map_or_else(String::new, |rtt| format!(", {} ms", rtt.as_millis()));
-                format!("direct now: {at}{kind}{rtt}")
-            }
-        }
-    }
-
-    fn json(&self, at: Duration) -> Value {
-        json!({
-            "at_ms": millis(at),
-            "kind": self.kind.map(name),
-            "remote": self.remote.map(|remote| remote.to_string()),
-            "relay": self.relay.map(|relay| relay.to_string()),
-            "rtt_ms": self.rtt.map(millis),
-            "why": &*self.why,
-        })
-    }
+fn path_json((at, path): &(Duration, PathReport)) -> Value {
+    json!({
+        "at_ms": millis(*at),
+        "kind": path.kind.map(name),
+        "remote": path.remote.map(|remote| remote.to_string()),
+        "relay": path.relay.map(|relay| relay.to_string()),
+        "rtt_ms": path.rtt.map(millis),
+        "why": &*path.why,
+    })
 }
 
 fn name(kind: PathKind) -> &'static str {
@@ -96,14 +62,14 @@ fn name(kind: PathKind) -> &'static str {
     }
 }
 
-/// Figures of a connection. Times are counted from the attempt to connect.
+/// Statistics of a connection. Times are counted from the attempt to connect.
 #[derive(Debug, Default)]
 struct Record {
     /// When the addresses of the peer were found, at the connecting end.
     found: Option<Duration>,
-    ways: Vec<(Duration, Way)>,
+    ways: Vec<(Duration, PathReport)>,
     /// The path in use.
-    last: Option<Way>,
+    last: Option<PathReport>,
     unlisted: usize,
     connected: Option<Duration>,
     direct: Option<Duration>,
@@ -112,48 +78,40 @@ struct Record {
     received: u64,
 }
 
-/// Follows a connection, and the ones that replace it, until it is dropped.
+/// Records the paths of a connection, and of those that replace it, and prints them to standard error.
 #[derive(Debug)]
 pub(crate) struct PathLog {
     began: Instant,
     record: Arc<Mutex<Record>>,
-    follower: Mutex<JoinHandle<()>>,
+    /// The task that follows the current connection. Dropping the set aborts it.
+    follower: Mutex<JoinSet<()>>,
 }
 
 impl PathLog {
-    /// Records every path, and prints it to standard error. `began`: when the attempt to connect began.
-    /// `found`: the time until the addresses of the peer were found.
-    pub(crate) fn follow(connection: &Connection, began: Instant, found: Option<Duration>) -> Self {
-        let record = Arc::new(Mutex::new(Record {
-            found,
-            ..Record::default()
-        }));
-        let follower = tokio::spawn(follow(connection.path(), record.clone(), began));
+    /// A log without a connection. `began` is the start of the attempt to connect.
+    pub(crate) fn new(began: Instant) -> Self {
         Self {
             began,
-            record,
-            follower: Mutex::new(follower),
-        }
-    }
-
-    /// A journal without a connection.
-    #[cfg(test)]
-    pub(crate) fn silent() -> Self {
-        Self {
-            began: Instant::now(),
             record: Arc::default(),
-            follower: Mutex::new(tokio::spawn(async {})),
+            follower: Mutex::default(),
         }
     }
 
-    /// Follows another connection to the same peer, after the last one has ended.
+    /// A log that follows a connection. `found` is the time that it took to find the addresses of the peer.
+    pub(crate) fn follow(connection: &Connection, began: Instant, found: Option<Duration>) -> Self {
+        let log = Self::new(began);
+        log.lock().found = found;
+        log.turn_to(connection);
+        log
+    }
+
+    /// Follows this connection instead of the previous one.
     pub(crate) fn turn_to(&self, connection: &Connection) {
         let mut follower = lock(&self.follower);
-        follower.abort();
-        // The first path of the new connection counts as another one, even with the same addresses.
+        *follower = JoinSet::new();
+        // The first path of the new connection counts as a change, even with the same addresses.
         self.lock().last = None;
-        let (record, path) = (self.record.clone(), connection.path());
-        *follower = tokio::spawn(follow(path, record, self.began));
+        follower.spawn(follow(connection.path(), self.record.clone(), self.began));
     }
 
     pub(crate) fn sent(&self, length: usize) {
@@ -170,11 +128,12 @@ impl PathLog {
         self.lock().received > 0
     }
 
-    /// The fields of the final report.
-    pub(crate) fn json(&self) -> Map<String, Value> {
+    /// The final report.
+    pub(crate) fn json(&self, peer: NodeId) -> Value {
         let record = self.lock();
-        let paths: Vec<_> = record.ways.iter().map(|(at, way)| way.json(*at)).collect();
-        let fields = json!({
+        let paths: Vec<_> = record.ways.iter().map(path_json).collect();
+        json!({
+            "peer": peer.to_string(),
             "sent": record.sent,
             "received": record.received,
             "paths": paths,
@@ -184,11 +143,7 @@ impl PathLog {
             "first_byte_ms": record.first_byte.map(millis),
             "direct_ms": record.direct.map(millis),
             "took_ms": millis(self.began.elapsed()),
-        });
-        match fields {
-            Value::Object(fields) => fields,
-            _ => Map::new(),
-        }
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Record> {
@@ -196,15 +151,9 @@ impl PathLog {
     }
 }
 
-impl Drop for PathLog {
-    fn drop(&mut self) {
-        lock(&self.follower).abort();
-    }
-}
-
 async fn follow(mut path: watch::Receiver<PathReport>, record: Arc<Mutex<Record>>, began: Instant) {
     loop {
-        let way = Way::from(&*path.borrow_and_update());
+        let way = path.borrow_and_update().clone();
         if let Some(line) = note(&mut lock(&record), way, began.elapsed()) {
             notice(&line);
         }
@@ -220,23 +169,24 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Records a path. Returns a line of text if it differs from the last one.
-fn note(record: &mut Record, way: Way, at: Duration) -> Option<String> {
-    let same = |last: &&mut Way| (last.kind, last.remote, last.relay) == (way.kind, way.remote, way.relay);
+fn note(record: &mut Record, way: PathReport, at: Duration) -> Option<String> {
+    let same =
+        |last: &&mut PathReport| (last.kind, last.remote, last.relay) == (way.kind, way.remote, way.relay);
     if let Some(last) = record.last.as_mut().filter(same) {
-        // The reason why no direct path was found is worth a line.
-        let news = way.kind == Some(PathKind::Relayed) && last.why != way.why;
+        // A new reason why no direct path was found is printed too.
+        let is_new = way.kind == Some(PathKind::Relayed) && last.why != way.why;
         last.why = way.why.clone();
-        return news.then(|| way.why.to_string());
+        return is_new.then(|| way.why.to_string());
     }
     if way.kind.is_none() && record.connected.is_none() {
         return None; // The connection has had no path yet.
     }
     let first = record.connected.is_none().then_some(at);
     record.connected.get_or_insert(at);
-    if way.is_direct() {
+    if way.kind.is_some_and(|kind| kind != PathKind::Relayed) {
         record.direct.get_or_insert(at);
     }
-    let line = way.line(first);
+    let line = describe(&way, first);
     record.last = Some(way.clone());
     match record.ways.len() < MAX_LISTED {
         true => record.ways.push((at, way)),
@@ -247,6 +197,8 @@ fn note(record: &mut Record, way: Way, at: Duration) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use kad_core::{Contact, Keypair, NetworkId, Parameters};
     use kad_net::nat::candidates::{Candidate, CandidateKind};
     use kad_net::peer_record::PeerRecord;
@@ -255,37 +207,42 @@ mod tests {
 
     use super::*;
 
-    fn way(kind: Option<PathKind>, remote: &str, relay: Option<u8>) -> Way {
-        Way {
-            kind,
-            remote: Some(remote.parse().unwrap()),
-            relay: relay.map(|n| kad_core::Keypair::from_secret(&[n; 32]).node_id()),
-            rtt: Some(Duration::from_millis(41)),
-            why: "a test".into(),
-        }
+    /// A report for the tests to modify. Other crates cannot construct one, so it is taken from a connection.
+    async fn template() -> PathReport {
+        let (one, other) = (node(1), node(2));
+        let listener = other.listen(Protocol::new("test").unwrap()).unwrap();
+        let [ours, _theirs] = connected(&one, &listener, &other).await;
+        ours.path().borrow().clone()
     }
 
-    #[test]
-    fn each_change_of_path_is_reported_once() {
-        let mut record = Record::default();
-        let relayed = way(Some(PathKind::Relayed), "203.0.113.1:4001", Some(1));
+    fn way(template: &PathReport, kind: PathKind, remote: &str, relay: Option<u8>) -> PathReport {
+        let mut way = template.clone();
+        way.kind = Some(kind);
+        way.remote = Some(remote.parse().unwrap());
+        way.relay = relay.map(|n| Keypair::from_secret(&[n; 32]).node_id());
+        way.rtt = Some(Duration::from_millis(41));
+        way.why = "a test".into();
+        way
+    }
+
+    #[tokio::test]
+    async fn each_change_of_path_is_reported_once() {
+        let (mut record, template) = (Record::default(), template().await);
+        let relayed = way(&template, PathKind::Relayed, "203.0.113.1:4001", Some(1));
         let relay = relayed.relay.unwrap();
-        let punched = way(Some(PathKind::Punched), "203.0.113.11:4001", None);
-        let lost = Way {
-            kind: None,
-            ..punched.clone()
-        };
-        let mut line = |way: &Way, millis| note(&mut record, way.clone(), Duration::from_millis(millis));
+        let punched = way(&template, PathKind::Punched, "203.0.113.11:4001", None);
+        let mut lost = punched.clone();
+        lost.kind = None;
+        let mut line =
+            |way: &PathReport, millis| note(&mut record, way.clone(), Duration::from_millis(millis));
         assert_eq!(line(&lost, 1), None);
         assert_eq!(
             line(&relayed, 92).unwrap(),
             format!("connected through relay {relay} after 92 ms")
         );
         assert_eq!(line(&relayed, 100), None);
-        let stays = Way {
-            why: "relayed: the NATs do not let it".into(),
-            ..relayed.clone()
-        };
+        let mut stays = relayed.clone();
+        stays.why = "relayed: the NATs do not let it".into();
         assert_eq!(line(&stays, 200).unwrap(), "relayed: the NATs do not let it");
         assert_eq!(line(&stays, 300), None);
         assert_eq!(
@@ -299,10 +256,10 @@ mod tests {
         assert_eq!(record.ways.len(), 4);
     }
 
-    #[test]
-    fn a_connection_without_a_relay_reports_its_kind_of_path() {
+    #[tokio::test]
+    async fn a_connection_without_a_relay_reports_its_kind_of_path() {
         let mut record = Record::default();
-        let direct = way(Some(PathKind::Lan), "192.168.1.7:4001", None);
+        let direct = way(&template().await, PathKind::Lan, "192.168.1.7:4001", None);
         assert_eq!(
             note(&mut record, direct, Duration::from_millis(7)).unwrap(),
             "connected: 192.168.1.7:4001, in the same network, after 7 ms"
@@ -356,7 +313,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_journal_follows_the_connection_that_replaces_another() {
+    async fn a_path_log_follows_the_connection_that_replaces_another() {
         let (one, other) = (node(1), node(2));
         let listener = other.listen(Protocol::new("test").unwrap()).unwrap();
         let [first, theirs] = connected(&one, &listener, &other).await;
@@ -369,7 +326,7 @@ mod tests {
 
         let [second, _theirs] = connected(&one, &listener, &other).await;
         path_log.turn_to(&second);
-        // The journal may have noted that the first connection lost its path.
+        // The log may have recorded that the first connection lost its path.
         let before = path_log.lock().ways.len();
         // The same addresses, but another path.
         assert_eq!(
@@ -384,14 +341,14 @@ mod tests {
         );
     }
 
-    #[test]
-    fn further_changes_of_path_are_only_counted() {
-        let mut record = Record::default();
+    #[tokio::test]
+    async fn further_changes_of_path_are_only_counted() {
+        let (mut record, template) = (Record::default(), template().await);
         for n in 0..1000_u32 {
             let remote = format!("203.0.113.{}:4001", n % 2);
             note(
                 &mut record,
-                way(Some(PathKind::Punched), &remote, None),
+                way(&template, PathKind::Punched, &remote, None),
                 Duration::ZERO,
             );
         }

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use kad_core::{Key, UnixTime};
+use kad_node::files::holdings::Holdings;
 use kad_node::files::pinned::{MAX_PINNED, PinError};
 
 use super::arguments::NetworkArgs;
-use super::control::{self, NodeArgs, Request};
+use super::control::{ControlClient, NodeArgs, Request};
 use super::lists::KeysArgs;
 use super::parse::parse_key;
-use super::reply::{self, Answer, Failure};
+use super::reply::{self, CommandResult};
 use super::run;
 
 #[derive(Debug, Subcommand)]
@@ -40,24 +41,25 @@ pub(crate) struct AddArgs {
     run: run::Args,
 }
 
-pub(crate) async fn add(args: AddArgs) -> Result<Answer, Failure> {
+pub(crate) async fn add(args: AddArgs) -> CommandResult {
     let keys: BTreeSet<Key> = args.keys.read().await?.into_iter().collect();
     if keys.len() > MAX_PINNED {
-        return Err(Failure::usage(PinError::Full.to_string()));
+        return Err(PinError::Full.into());
     }
-    let (data, file) = (args.run.data.clone(), args.run.join.network.config()?);
+    let (data, file) = (args.run.data.clone(), args.run.join.network.settings()?);
     if let Ok(data) = (NodeArgs { data }).directory(file.data.as_ref()) {
-        let request = Request::Pin(keys.iter().map(ToString::to_string).collect());
-        if data.is_file() {
-            return Err(control::not_a_directory(&data));
-        }
-        if let Some(answer) = control::ask(&data, &request).await {
-            if args.run.has_node_options() {
-                reply::aside(
-                    "the running node keeps its options; to change them, stop it and start it with 'kad-node run'",
-                );
+        match ControlClient::connect(&data).await {
+            Ok(mut node) => {
+                if args.run.has_node_options() {
+                    reply::aside(
+                        "the running node keeps its options; to change them, stop it and start it with 'kad-node run'",
+                    );
+                }
+                let keys = keys.iter().map(ToString::to_string).collect();
+                return node.request(Request::Pin(keys)).await;
             }
-            return answer;
+            Err(failure) if data.is_file() => return Err(failure),
+            Err(_) => {}
         }
     }
     run::execute(args.run, keys.into_iter().collect()).await
@@ -78,13 +80,13 @@ pub(crate) struct RemoveArgs {
     network: NetworkArgs,
 }
 
-pub(crate) async fn remove(args: RemoveArgs) -> Result<Answer, Failure> {
+pub(crate) async fn remove(args: RemoveArgs) -> CommandResult {
     let key = args.key;
-    let file = args.network.config()?;
+    let file = args.network.settings()?;
     let data = args.node.directory(file.data.as_ref())?;
-    if let Some(answer) = control::ask(&data, &Request::Unpin(key.to_string())).await {
-        return answer;
+    if let Ok(mut node) = ControlClient::connect(&data).await {
+        return node.request(Request::Unpin(key.to_string())).await;
     }
-    let mut holdings = list::open(&data, &args.network, &file)?;
+    let mut holdings = Holdings::open(&data, &file.network, &file.parameters)?;
     list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
 }

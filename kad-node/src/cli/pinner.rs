@@ -2,6 +2,7 @@
 
 mod schedule;
 
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
@@ -20,18 +21,23 @@ use super::reply::{self, Failure};
 /// Files that are checked at a time. With their chunks, they use an eighth of the queries of an application.
 const MAX_FILES: usize = 4;
 
-/// The list of pinned files, which other commands extend through the control socket.
-pub(crate) struct Pins {
+/// The list of pinned files of a running node, which other commands change through the control socket.
+pub(crate) struct Pinner {
+    node: Node,
     files: Mutex<PinnedFiles>,
     added: Notify,
 }
 
-impl Pins {
-    pub(crate) fn new(files: PinnedFiles) -> Self {
-        Self {
+impl Pinner {
+    /// Opens the list in a data directory, and adds `keys`.
+    pub(crate) fn open(node: Node, data: &Path, keys: Vec<Key>) -> Result<Self, PinError> {
+        let mut files = PinnedFiles::open(data, node.network())?;
+        files.add(keys, UnixTime::system())?;
+        Ok(Self {
+            node,
             files: Mutex::new(files),
             added: Notify::new(),
-        }
+        })
     }
 
     pub(crate) fn files(&self) -> MutexGuard<'_, PinnedFiles> {
@@ -45,50 +51,41 @@ impl Pins {
         Ok(added)
     }
 
-    /// Unpins a file or record of a running node. `None` if it is not pinned.
-    pub(crate) async fn remove(&self, node: &Node, key: Key) -> Result<Option<Forgotten>, Failure> {
+    /// Unpins a file or record. `None` if it is not pinned.
+    pub(crate) async fn remove(&self, key: Key) -> Result<Option<Forgotten>, Failure> {
         let was_listed = self.files().remove(key)?;
         let wanted = self.files().keys();
-        let removed = node.files().unpin(key, wanted).await?;
+        let removed = self.node.files().unpin(key, wanted).await?;
         Ok(removed.or_else(|| was_listed.then(Forgotten::default)))
     }
-}
 
-pub(crate) struct Pinner {
-    pub(crate) node: Node,
-    pub(crate) pins: Arc<Pins>,
-    /// The largest file that is downloaded: the capacity for the node's own records.
-    pub(crate) max_bytes: u64,
-}
-
-impl Pinner {
-    /// Checks the pinned files according to the schedule. Never returns.
-    pub(crate) async fn run(self) {
+    /// Checks the pinned files according to the schedule, and never returns. `max_bytes` limits the size of a file.
+    pub(crate) async fn run(self: Arc<Self>, max_bytes: u64) {
+        let options = FetchOptions::default().max_bytes(max_bytes);
         let mut schedule = Schedule::default();
         loop {
             // If joining has failed, the download reports it.
             let _ = self.node.joined().await;
-            let due = schedule.due(self.pins.files().files(), Instant::now());
-            self.check(due, &mut schedule).await;
+            let due = schedule.due(self.files().files(), Instant::now());
+            self.check(due, options, &mut schedule).await;
             let wait = schedule.wait(Instant::now());
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
-                () = self.pins.added.notified() => {}
+                () = self.added.notified() => {}
             }
         }
     }
 
-    async fn check(&self, due: Vec<PinnedFile>, schedule: &mut Schedule) {
-        let options = FetchOptions::default().max_bytes(self.max_bytes);
+    async fn check(&self, due: Vec<PinnedFile>, options: FetchOptions, schedule: &mut Schedule) {
         let checking = stream::iter(due)
             .map(|file| async move { (file, self.node.files().pin(file.key, options, |_| ()).await) })
             .buffer_unordered(MAX_FILES);
         let mut checking = std::pin::pin!(checking);
         while let Some((file, checked)) = checking.next().await {
-            if !self.pins.files().keys().contains(&file.key) {
+            if !self.files().keys().contains(&file.key) {
                 // It was unpinned meanwhile, and the check has pinned its records again.
-                if let Err(failure) = self.pins.remove(&self.node, file.key).await {
-                    tracing::error!(key = %file.key, error = failure.sentence(), "an unpinned file could not be removed");
+                if let Err(failure) = self.remove(file.key).await {
+                    tracing::error!(key = %file.key, error = failure.sentence, "an unpinned file could not be removed");
                 }
                 continue;
             }
@@ -97,7 +94,7 @@ impl Pinner {
             match &checked {
                 Ok(checked) if outcome == Outcome::Complete => {
                     if !file.is_whole || checked.repair.pinned > 0 {
-                        self.report(checked);
+                        report(checked);
                     }
                 }
                 Ok(checked) => tracing::warn!(
@@ -114,26 +111,10 @@ impl Pinner {
                     tracing::warn!(key = %file.key, %error, "a pinned file could not be fetched; trying again");
                 }
             }
-            if let Err(error) = self.pins.files().note(file.key, outcome == Outcome::Complete) {
+            if let Err(error) = self.files().note(file.key, outcome == Outcome::Complete) {
                 tracing::error!(%error, "the list of pinned files could not be saved");
             }
         }
-    }
-
-    fn report(&self, file: &RepairedFile) {
-        let (key, bytes, records) = (file.key, file.bytes, file.repair.checked);
-        let fields = json!({
-            "pinned": key.to_string(),
-            "bytes": bytes,
-            "records": records,
-            "fetched": file.repair.pinned,
-            "restored": file.restored,
-            "stored": file.repair.stored,
-        });
-        reply::item(
-            &fields,
-            format!("pinned   {key} ({records} records, {bytes} bytes)"),
-        );
     }
 }
 
@@ -143,4 +124,18 @@ fn outcome(checked: &Result<RepairedFile, GetFileError>) -> Outcome {
         Err(GetFileError::NoRoom { .. } | GetFileError::TooLarge { .. }) => Outcome::NoSpace,
         Ok(_) | Err(_) => Outcome::Failed,
     }
+}
+
+fn report(file: &RepairedFile) {
+    let (key, bytes, records) = (file.key, file.bytes, file.repair.checked);
+    let fields = json!({
+        "pinned": key.to_string(),
+        "bytes": bytes,
+        "records": records,
+        "fetched": file.repair.pinned,
+        "restored": file.restored,
+        "stored": file.repair.stored,
+    });
+    let text = format!("pinned   {key} ({records} records, {bytes} bytes)");
+    reply::item(&fields, text);
 }

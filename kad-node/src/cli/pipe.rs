@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal as _};
 use std::pin::pin;
 
 use kad_net::quic::{Connection, Stream};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Stdin, Stdout};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Stdin};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -22,21 +22,13 @@ const BUFFER: usize = 64 * 1024;
 
 /// Which end of a copy failed.
 #[derive(Debug)]
-pub(crate) enum CopyError {
+enum CopyError {
     Read(io::Error),
     Write(io::Error),
 }
 
-impl CopyError {
-    fn into_inner(self) -> io::Error {
-        match self {
-            Self::Read(error) | Self::Write(error) => error,
-        }
-    }
-}
-
-/// Copies until the end of the input, or until `enough` resolves while there is none. Calls `count` for each piece that
-/// was written.
+/// Copies until the end of the input, or until `enough` resolves while no input is ready. Calls `count` with the length of
+/// each write.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -62,21 +54,11 @@ async fn copy(
 }
 
 /// The local input and output of a pipe.
-pub(crate) struct Ends<I, O> {
+struct Ends<I, O> {
     input: I,
     output: O,
-    /// A terminal has no end of its own.
+    /// Whether the input is a terminal, which has no end of file.
     is_terminal: bool,
-}
-
-impl<'a> Ends<&'a mut Stdin, Stdout> {
-    pub(crate) fn standard(stdin: &'a mut Stdin) -> Self {
-        Self {
-            input: stdin,
-            output: tokio::io::stdout(),
-            is_terminal: io::stdin().is_terminal(),
-        }
-    }
 }
 
 /// Why not all data was copied.
@@ -91,24 +73,19 @@ enum Broken {
 /// resolves when the peer accepts no more data.
 async fn copy_both(
     stream: impl AsyncRead + AsyncWrite,
-    ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    mut ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     gone: impl Future<Output = io::Error>,
     path_log: &PathLog,
 ) -> Result<(), Broken> {
-    let Ends {
-        mut input,
-        mut output,
-        is_terminal,
-    } = ends;
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let peer_ended = Notify::new();
     let has_sent = Cell::new(false);
-    let mut inward = pin!(copy(&mut from_peer, &mut output, pending(), |length| {
+    let mut inward = pin!(copy(&mut from_peer, &mut ends.output, pending(), |length| {
         path_log.received(length);
     }));
     let mut outward = pin!(async {
         let enough = async {
-            match is_terminal {
+            match ends.is_terminal {
                 true => peer_ended.notified().await,
                 false => pending().await,
             }
@@ -117,7 +94,7 @@ async fn copy_both(
             has_sent.set(true);
             path_log.sent(length);
         };
-        copy(&mut input, &mut to_peer, enough, count).await?;
+        copy(&mut ends.input, &mut to_peer, enough, count).await?;
         to_peer.shutdown().await.map_err(CopyError::Write)
     });
     let mut gone = pin!(gone);
@@ -146,11 +123,8 @@ async fn copy_both(
                 // The peer may still send.
                 Err(CopyError::Write(error)) => sent = Some(Err(error)),
             },
-            error = &mut gone, if received => match has_sent.get() {
-                true => sent = Some(Err(error)),
-                // All data of the peer is here, and nothing was sent to it.
-                false => sent = Some(Ok(())),
-            },
+            // All data of the peer has arrived. Its loss is an error only if data was sent to it.
+            error = &mut gone, if received => sent = Some(if has_sent.get() { Err(error) } else { Ok(()) }),
         }
     }
     match sent {
@@ -184,7 +158,11 @@ impl Pipe {
         stdin: &mut Stdin,
         path_log: &PathLog,
     ) -> Result<(), Failure> {
-        let ends = Ends::standard(stdin);
+        let ends = Ends {
+            input: stdin,
+            output: tokio::io::stdout(),
+            is_terminal: io::stdin().is_terminal(),
+        };
         match self {
             Self::Plain(stream) => {
                 let gone = async { connection.closed().await.into() };
@@ -255,7 +233,7 @@ pub(crate) async fn splice(
         copy(&mut from_local, &mut to_peer, pending(), sent).await?;
         to_peer.shutdown().await.map_err(CopyError::Write)
     };
-    tokio::try_join!(inward, outward).map_err(CopyError::into_inner)?;
+    tokio::try_join!(inward, outward).map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
     local.is_complete = true;
     Ok(())
 }

@@ -22,7 +22,7 @@ impl Progress {
         Self::spinner(what, "{spinner} {msg}")
     }
 
-    /// Nodes of a crawl, which finds more on the way.
+    /// The nodes of a crawl, whose total grows as it runs.
     pub(crate) fn nodes(what: &'static str) -> Self {
         Self::spinner(what, "{spinner} {msg}: {pos} of {len} nodes found so far")
     }
@@ -78,7 +78,7 @@ impl Progress {
         self.0.set_position(done as u64);
     }
 
-    /// `total`: the size, if it is known by now.
+    /// Sets the number of bytes done, and their total once it is known.
     pub(crate) fn reach(&self, bytes: u64, total: Option<u64>) {
         if total.is_some() && self.0.length() != total {
             self.0.set_length(total.unwrap_or_default());

@@ -11,7 +11,7 @@ use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
 use super::lists::{ItemReporter, KeysArgs};
 use super::parse::{hex, parse_key, parse_short, until};
-use super::reply::{Answer, Failure, table, with_expiry};
+use super::reply::{Answer, CommandResult, Failure, table, with_expiry};
 use super::stored::{addresses, stored_json, stored_text};
 use super::untrusted::Untrusted;
 
@@ -68,7 +68,7 @@ impl ProvideArgs {
     }
 }
 
-pub(crate) async fn provide(args: ProvideArgs) -> Result<Answer, Failure> {
+pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
     let withdraw = args.withdraw;
     let (announcement, client) = args.read().await?;
     with_node(&client, async |node| {
@@ -92,14 +92,11 @@ pub(crate) async fn provide(args: ProvideArgs) -> Result<Answer, Failure> {
 }
 
 impl Announcement {
-    async fn one(&self, node: &Node, key: Key, withdraw: bool) -> Result<Answer, Failure> {
-        let provider = &self.provider;
+    async fn one(&self, node: &Node, key: Key, withdraw: bool) -> CommandResult {
+        let (provider, payload) = (&self.provider, self.payload.as_bytes());
         let stored = match withdraw {
             true => node.stop_providing(provider, key).await?,
-            false => {
-                node.provide(provider, key, self.payload.as_bytes(), self.options)
-                    .await?
-            }
+            false => node.provide(provider, key, payload, self.options).await?,
         };
         let mut fields = stored_json(&stored);
         fields["provider"] = json!(provider.node_id().to_string());
@@ -157,7 +154,7 @@ pub(crate) struct ProvidersArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn providers(args: ProvidersArgs) -> Result<Answer, Failure> {
+pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
     let (key, client) = (args.wanted, &args.client);
     with_node(client, async |node| {
         let found = node.providers(key, usize::from(args.count)).await?;

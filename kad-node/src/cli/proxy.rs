@@ -27,7 +27,7 @@ use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-/// Requests of one command in flight, and messages that wait to be written. Full: a further request fails.
+/// Requests of one command in flight, and messages that wait to be written. Further requests fail.
 const MAX_PROXIED: usize = 1024;
 
 /// Failures by their number in a header.
@@ -58,8 +58,7 @@ struct Message {
 }
 
 impl Message {
-    const fn without_frame(number: u64, header: Header) -> Self {
-        let frame = Bytes::new();
+    const fn new(number: u64, header: Header, frame: Bytes) -> Self {
         Self {
             number,
             header,
@@ -67,16 +66,13 @@ impl Message {
         }
     }
 
+    const fn without_frame(number: u64, header: Header) -> Self {
+        Self::new(number, header, Bytes::new())
+    }
+
     fn of_outcome(number: u64, outcome: Result<Answer, ProxyError>) -> Self {
         match outcome {
-            Ok(Answer { frame, warm, took }) => {
-                let header = Header::Answer { warm, took };
-                Self {
-                    number,
-                    header,
-                    frame,
-                }
-            }
+            Ok(Answer { frame, warm, took }) => Self::new(number, Header::Answer { warm, took }, frame),
             Err(ProxyError { failure, reason }) => {
                 let failure = FAILURES.iter().position(|known| *known == failure).unwrap_or(0);
                 Self::without_frame(number, Header::Failed { failure, reason })
@@ -85,11 +81,9 @@ impl Message {
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
+        let header = serde_json::to_vec(&(self.number, &self.header))?;
         let mut bytes = Vec::new();
-        for part in [
-            &serde_json::to_vec(&(self.number, &self.header))?[..],
-            &self.frame,
-        ] {
+        for part in [&header[..], &self.frame] {
             bytes.put_u32(part.len() as u32);
             bytes.put_slice(part);
         }
@@ -98,12 +92,7 @@ impl Message {
 
     async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
         let (number, header) = serde_json::from_slice(&read_part(reader).await?)?;
-        let frame = read_part(reader).await?.into();
-        Ok(Self {
-            number,
-            header,
-            frame,
-        })
+        Ok(Self::new(number, header, read_part(reader).await?.into()))
     }
 }
 
@@ -146,17 +135,14 @@ async fn exchange(
 pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
     let (answers, outgoing) = mpsc::channel(MAX_PROXIED);
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
-    let received = |Message {
-                        number,
-                        header,
-                        frame,
-                    }| {
+    let received = |message: Message| {
+        let number = message.number;
         while let Some(ended) = tasks.try_join_next() {
             if let Ok(number) = ended {
                 running.remove(&number);
             }
         }
-        let Header::Request { to, at } = header else {
+        let Header::Request { to, at } = message.header else {
             running.remove(&number).inspect(AbortHandle::abort);
             return;
         };
@@ -171,7 +157,7 @@ pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
             let progress =
                 |sent| drop(answers.try_send(Message::without_frame(number, Header::Progress { sent })));
             let to = Contact::new(NodeId::from_bytes(to), address);
-            let outcome = node.proxy_request(from, &to, frame, &progress).await;
+            let outcome = node.proxy_request(from, &to, message.frame, &progress).await;
             // The command may have ended.
             let _ = answers.send(Message::of_outcome(number, outcome)).await;
             number
@@ -254,7 +240,7 @@ impl Transport for Proxy {
         self.local.clone()
     }
 
-    /// A command has no use for it: the node names its first contacts with their ids.
+    /// Unsupported: the running node sends the first contacts with their ids.
     async fn identify(&self, _: &QuicAddress) -> Result<Contact<QuicAddress>, ProxyError> {
         Err(ProxyError::local("a running node sends only requests"))
     }
@@ -269,8 +255,8 @@ impl Transport for Proxy {
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let (number, (sender, mut updates)) =
-            (self.next.fetch_add(1, Ordering::Relaxed), watch::channel(None));
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, mut updates) = watch::channel(None);
         self.in_flight.lock().insert(number, sender);
         let mut pending = Pending {
             proxy: self,
@@ -281,14 +267,7 @@ impl Transport for Proxy {
             to: to.id.to_bytes(),
             at: to.address.sockets().to_vec(),
         };
-        let sent = self
-            .requests
-            .send(Message {
-                number,
-                header,
-                frame,
-            })
-            .await;
+        let sent = self.requests.send(Message::new(number, header, frame)).await;
         while sent.is_ok() && updates.changed().await.is_ok() {
             let Some(Message { header, frame, .. }) = updates.borrow_and_update().clone() else {
                 continue;

@@ -10,7 +10,8 @@ use std::str::FromStr;
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::{ReplicaClass, UnixTime};
-use kad_node::files::{Code, CodeError, DEFAULT_CODE, FileOptions};
+use kad_net::quic::QuicAddress;
+use kad_node::files::{Code, CodeError, DEFAULT_CODE, FileOptions, StoredFile};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, StoreArgs};
@@ -18,7 +19,7 @@ use super::client::with_node;
 use super::lists::ItemReporter;
 use super::parse::until;
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure, with_expiry};
+use super::reply::{self, Answer, CommandResult, with_expiry};
 use super::stored::{contact_json, replicas};
 use super::streams::Source;
 use super::transfer;
@@ -66,13 +67,9 @@ impl FromStr for Parity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "none" {
-            return Ok(Self(None));
-        }
-        let code = text
-            .parse()
-            .map_err(|error: CodeError| format!("{error}; or none"))?;
-        Ok(Self(Some(code)))
+        let code = (text != "none").then(|| text.parse()).transpose();
+        code.map(Self)
+            .map_err(|error: CodeError| format!("{error}; or none"))
     }
 }
 
@@ -87,7 +84,7 @@ impl fmt::Display for Parity {
 
 const PUBLIC: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
 
-pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
+pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let replicas = match args.copies.as_str() {
         "20" => ReplicaClass::All,
         "10" => ReplicaClass::Half,
@@ -102,9 +99,7 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
         let source = Source::open(file).await?;
         return with_node(&args.client, async |node| {
             let progress = Progress::bytes("storing", source.size());
-            let stored = transfer::put(node, source, options, &progress).await?;
-            drop(progress);
-            Ok(answer(&stored))
+            Ok(answer(&transfer::put(node, source, options, &progress).await?))
         })
         .await;
     }
@@ -128,7 +123,7 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
     .await
 }
 
-fn answer(stored: &kad_node::files::StoredFile<kad_net::quic::QuicAddress>) -> Answer {
+fn answer(stored: &StoredFile<QuicAddress>) -> Answer {
     let reference = stored.reference().reveal();
     let fields = json!({
         "key": stored.key.to_string(),
@@ -159,13 +154,9 @@ fn answer(stored: &kad_node::files::StoredFile<kad_net::quic::QuicAddress>) -> A
         DecimalBytes(stored.stored_bytes)
     ));
     let holders = &stored.holders_of_root;
-    let copies = match stored.indexes {
-        0 => stored.copies_min.to_string(),
-        _ => format!(
-            "{} of each chunk, {} of the index",
-            stored.copies_min,
-            holders.len()
-        ),
+    let copies = match (stored.indexes, stored.copies_min) {
+        (0, copies) => copies.to_string(),
+        (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
     };
     lines.push(replicas(stored.expires, &copies, holders));
     Answer::new(with_expiry(fields, stored.expires), lines.join("\n"))

@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use clap::Args;
 use kad_core::Key;
-use kad_node::files::{self, DEFAULT_COPIES, FetchOptions, Repair, Repaired};
+use kad_node::files::{self, DEFAULT_COPIES, FetchOptions, Repair};
 use kad_node::{NodeError, PutOptions, RecordError};
 use serde_json::json;
 
 use super::arguments::ClientArgs;
-use super::client::{named_instead, with_node};
+use super::client::{hint_at_kind, with_node};
 use super::parse::{parse_bytes, parse_duration, parse_key};
 use super::progress::Progress;
-use super::reply::{Answer, Failure, NEGATIVE};
-use super::transfer::unfetched;
+use super::reply::{Answer, CommandResult};
 
-/// 100 GB take some hours at 10 MB/s.
+/// Default of `--max-bytes`: 100 GB take some hours at 10 MB/s.
 const MAX_BYTES: u64 = 100_000_000_000;
 
 #[derive(Debug, Args)]
@@ -39,7 +38,7 @@ pub(crate) struct RepairArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn repair(args: RepairArgs) -> Result<Answer, Failure> {
+pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
     let (key, client) = (args.file, &args.client);
     let put = PutOptions::default().settle(true).ttl(args.ttl);
     let repair = Repair::default().copies(usize::from(args.copies)).put(put);
@@ -50,52 +49,33 @@ pub(crate) async fn repair(args: RepairArgs) -> Result<Answer, Failure> {
         }
         let progress = Progress::bytes("checking", None);
         let report = |done: files::Progress| progress.reach(done.bytes, done.total);
-        let tended = node.files().repair(key, options, report).await;
+        let result = node.files().repair(key, options, report).await;
         drop(progress);
-        let tended = match tended.map_err(unfetched) {
-            Err(failure) if failure.code == NEGATIVE => {
-                return Err(failure.and_if_any(named_instead(node, key.to_bytes()).await));
-            }
-            tended => tended?,
+        let file = match result {
+            Ok(file) => file,
+            Err(error) => return Err(hint_at_kind(node, key.to_bytes(), error.into()).await),
         };
-        let Repaired {
-            checked,
-            stored,
-            failed,
-            ..
-        } = tended.repair;
+        let (checked, stored, failed) = (file.repair.checked, file.repair.stored, file.repair.failed);
         let fields = json!({
             "key": key.to_string(),
-            "bytes": tended.bytes,
-            "chunks": tended.chunks,
-            "parity": tended.parity,
-            "indexes": tended.indexes,
-            "restored": tended.restored,
+            "bytes": file.bytes,
+            "chunks": file.chunks,
+            "parity": file.parity,
+            "indexes": file.indexes,
+            "restored": file.restored,
             "repair": { "checked": checked, "stored": stored, "failed": failed },
         });
-        let answer = Answer::new(fields, text(&tended.repair, tended.restored));
-        Ok(answer.negative_if(failed > 0))
+        let mut text = match stored + failed {
+            0 => format!("all records have enough replicas ({checked} checked); nothing to repair"),
+            _ => format!("{stored} of {checked} records had too few replicas and were stored again"),
+        };
+        if file.restored > 0 {
+            text += &format!(", {} restored from parity", file.restored);
+        }
+        if failed > 0 {
+            text += &format!("; {failed} could not be repaired, try again");
+        }
+        Ok(Answer::new(fields, text).negative_if(failed > 0))
     })
     .await
-}
-
-/// `restored`: chunks that were computed from parity.
-fn text(repair: &Repaired, restored: u64) -> String {
-    let Repaired {
-        checked,
-        stored,
-        failed,
-        ..
-    } = repair;
-    let mut text = match stored + failed {
-        0 => format!("all records have enough replicas ({checked} checked); nothing to repair"),
-        _ => format!("{stored} of {checked} records had too few replicas and were stored again"),
-    };
-    if restored > 0 {
-        text = format!("{text}, {restored} restored from parity");
-    }
-    if *failed > 0 {
-        text = format!("{text}; {failed} could not be repaired, try again");
-    }
-    text
 }

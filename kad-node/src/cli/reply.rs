@@ -1,6 +1,7 @@
-//! The outcome of a command: an answer on standard output, or one sentence on standard error, and an exit status.
+//! The output of commands: results on standard output, errors and notices on standard error, and the exit status.
 
 use std::error::Error;
+use std::fmt::Display;
 use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -8,6 +9,7 @@ use std::sync::OnceLock;
 use comfy_table::{Table, presets};
 use kad_core::UnixTime;
 use kad_net::quic;
+use kad_node::files::GetFileError;
 use kad_node::identity::KeyFileError;
 use kad_node::{ConnectError, DenyFileError, JoinError, NodeError, SpawnError};
 use serde::{Deserialize, Serialize};
@@ -24,13 +26,15 @@ pub(crate) const USAGE: u8 = 2;
 /// Shells add this to the number of the signal that ended a command.
 const SIGNALLED: u8 = 128;
 
-/// The result of a command, as JSON and as text. An empty text prints nothing. A running node answers other commands
-/// with it.
+pub(crate) type CommandResult = Result<Answer, Failure>;
+
+/// The output of a command, as JSON and as text. An empty text prints nothing. A running node also sends this type over
+/// its control socket.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Answer {
     code: u8,
-    json: Value,
-    text: String,
+    pub(crate) json: Value,
+    pub(crate) text: String,
 }
 
 impl Answer {
@@ -38,56 +42,49 @@ impl Answer {
         Self { code: 0, json, text }
     }
 
-    /// The same with exit status 1 if `is_negative`.
+    /// Output that is printed only with `--json`.
+    pub(crate) fn json_only(json: Value) -> Self {
+        Self::new(json, String::new())
+    }
+
+    /// Sets exit status 1 if `is_negative`.
     pub(crate) fn negative_if(self, is_negative: bool) -> Self {
         let code = if is_negative { NEGATIVE } else { self.code };
         Self { code, ..self }
     }
 
-    /// The same with the exit status after this signal.
+    /// Sets the exit status of a command that this signal ended.
     pub(crate) fn ended_by(self, signal: SignalKind) -> Self {
         let code = status_after(signal);
         Self { code, ..self }
     }
 
-    /// Its fields.
-    pub(crate) fn into_json(self) -> Value {
-        self.json
-    }
-
-    /// Prints it as one of many.
-    pub(crate) fn print_report(self) {
-        item(&json!({ "report": self.json }), self.text);
-    }
-
-    /// Prints the JSON to standard error.
-    pub(crate) fn print_aside(&self) {
-        aside_json(&self.json);
-    }
-
-    /// Prints it, unless that was done before.
+    /// Prints the output and clears it, so that a second call prints nothing.
     pub(crate) fn print(&mut self) {
-        let (object, text) = (self.json.take(), std::mem::take(&mut self.text));
+        let (json, text) = (self.json.take(), std::mem::take(&mut self.text));
         let is_empty = if is_json() {
-            object.is_null()
+            json.is_null()
         } else {
             text.is_empty()
         };
         if !is_empty {
-            item(&object, text);
+            item(&json, text);
         }
     }
 }
 
-/// What the flags for all commands select.
-#[derive(Debug, Clone, Copy, Default)]
+/// The global flags.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Style {
-    /// Results and errors are objects.
-    pub(crate) json: bool,
-    /// Without progress and notices.
-    pub(crate) quiet: bool,
-    /// How often `--verbose` was given.
+    /// Print the result, or the error, as JSON
+    #[arg(long, global = true)]
+    json: bool,
+    /// Log what the command does to standard error; twice for more
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, conflicts_with = "quiet")]
     pub(crate) verbose: u8,
+    /// Print results and errors only
+    #[arg(short, long, global = true)]
+    pub(crate) quiet: bool,
 }
 
 /// Set once, before the command begins.
@@ -112,26 +109,25 @@ pub(crate) fn is_quiet() -> bool {
 
 /// Prints the outcome of a command, and returns its exit status. If `is_pipe`, standard output has the data of a peer,
 /// and JSON goes to standard error.
-pub(crate) fn finish(outcome: Result<Answer, Failure>, is_pipe: bool) -> ExitCode {
+pub(crate) fn finish(outcome: CommandResult, is_pipe: bool) -> ExitCode {
     let code = match outcome {
         Ok(answer) if is_json() && is_pipe => {
-            answer.print_aside();
+            aside_json(&answer.json);
             answer.code
         }
         Ok(mut answer) => {
             answer.print();
             answer.code
         }
+        Err(failure) if failure.sentence.is_empty() => failure.code,
         Err(failure) => {
-            if !failure.sentence.is_empty() {
-                let object = json!({ "error": failure.sentence });
-                if is_json() && !is_pipe {
-                    line(object.to_string());
-                }
-                aside(&format!("error: {}", failure.sentence));
-                if is_json() && is_pipe {
-                    aside_json(&object);
-                }
+            let object = json!({ "error": failure.sentence });
+            if is_json() && !is_pipe {
+                line(object.to_string());
+            }
+            aside(&format!("error: {}", failure.sentence));
+            if is_json() && is_pipe {
+                aside_json(&object);
             }
             failure.code
         }
@@ -154,7 +150,7 @@ pub(crate) fn notice(text: &str) {
     }
 }
 
-/// Prints to standard output. Errors are ignored: a reader that has closed its end wants no more.
+/// Prints to standard output. Write errors, such as a closed pipe, are ignored.
 pub(crate) fn line(text: impl AsRef<[u8]>) {
     let _ = try_line(text);
 }
@@ -162,14 +158,13 @@ pub(crate) fn line(text: impl AsRef<[u8]>) {
 /// Prints to standard output, and fails if its reader has closed it.
 pub(crate) fn try_line(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
-    let written = out
-        .write_all(text.as_ref())
-        .and_then(|()| out.write_all(b"\n"))
-        .and_then(|()| out.flush());
-    written.map_err(|_| Failure::unwanted())
+    let written = out.write_all(&[text.as_ref(), b"\n"].concat());
+    written
+        .and_then(|()| out.flush())
+        .map_err(|_| Failure::unwanted())
 }
 
-/// Prints a line to standard error. Text from peers may be in it.
+/// Prints a line to standard error, with control characters escaped: it may contain text from peers.
 pub(crate) fn aside(text: &str) {
     // A failure could be reported nowhere else.
     let _ = writeln!(io::stderr(), "{}", Untrusted(text.as_bytes()));
@@ -201,72 +196,52 @@ fn status_after(signal: SignalKind) -> u8 {
     SIGNALLED + u8::try_from(signal.as_raw_value()).unwrap_or_default()
 }
 
-/// Why a command failed: an exit status, and one sentence that says what was wrong and what to do. An empty sentence
-/// prints nothing.
+/// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message prints
+/// nothing.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    sentence: String,
+    #[serde(rename = "sentence")]
+    pub(crate) sentence: String,
 }
 
 impl Failure {
-    /// Not found, too few replicas, or no answer.
-    pub(crate) fn negative(sentence: impl Into<String>) -> Self {
-        Self {
-            code: NEGATIVE,
-            sentence: sentence.into(),
-        }
-    }
-
-    /// Wrong usage or input.
-    pub(crate) fn usage(sentence: impl Into<String>) -> Self {
-        Self {
-            code: USAGE,
-            sentence: sentence.into(),
-        }
-    }
-
-    fn silent(code: u8) -> Self {
-        let sentence = String::new();
+    fn with_code(code: u8, sentence: impl Display) -> Self {
+        let sentence = sentence.to_string();
         Self { code, sentence }
     }
 
-    /// A signal ended the command. It prints nothing, because the user has sent the signal.
+    /// Exit status 1: not found, too few replicas, or no answer.
+    pub(crate) fn negative(sentence: impl Display) -> Self {
+        Self::with_code(NEGATIVE, sentence)
+    }
+
+    /// Exit status 2: wrong usage or input.
+    pub(crate) fn usage(sentence: impl Display) -> Self {
+        Self::with_code(USAGE, sentence)
+    }
+
+    /// A signal ended the command. Nothing is printed, because the user has sent the signal.
     pub(crate) fn ended_by(signal: SignalKind) -> Self {
-        Self::silent(status_after(signal))
+        Self::with_code(status_after(signal), "")
     }
 
-    /// The reader of standard output has closed it, as `head` does. That is no error.
+    /// The reader of standard output has closed it, as `head` does. The command ends silently with exit status 0.
     pub(crate) fn unwanted() -> Self {
-        Self::silent(0)
+        Self::with_code(0, "")
     }
 
-    pub(crate) fn sentence(&self) -> &str {
-        &self.sentence
+    /// Appends a hint, after a semicolon.
+    pub(crate) fn and(self, hint: &str) -> Self {
+        Self::with_code(self.code, format!("{}; {hint}", self.sentence))
     }
 
-    /// The same with advice appended.
-    pub(crate) fn and(self, advice: &str) -> Self {
-        Self {
-            sentence: format!("{}; {advice}", self.sentence),
-            ..self
-        }
-    }
-
-    /// The same with advice appended, if there is any.
-    pub(crate) fn and_if_any(self, advice: Option<String>) -> Self {
-        match advice {
-            Some(advice) => self.and(&advice),
-            None => self,
-        }
-    }
-
-    /// The same with another description of the error. The advice after the semicolon stays.
-    pub(crate) fn about(self, sentence: &str) -> Self {
-        let advice = self.sentence.split_once("; ").map(|(_, advice)| advice);
-        Self {
-            sentence: advice.map_or_else(|| sentence.to_owned(), |advice| format!("{sentence}; {advice}")),
-            ..self
+    /// Replaces the description of the error. The hint stays.
+    pub(crate) fn about(self, description: impl Display) -> Self {
+        let failure = Self::with_code(self.code, description);
+        match self.sentence.split_once("; ") {
+            Some((_, hint)) => failure.and(hint),
+            None => failure,
         }
     }
 }
@@ -275,15 +250,15 @@ impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Node(error) => error.into(),
-            ConnectError::Listen(_) => Self::usage(error.to_string()),
+            ConnectError::Listen(_) => Self::usage(error),
             ConnectError::Transport(quic::ConnectError::Ourselves) => Self::usage(
                 "this is the id of this node itself; give that of the peer, which 'kad-node listen' prints there",
             ),
             error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
                 let advice = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
-                Self::negative(error.to_string()).and(advice)
+                Self::negative(error).and(advice)
             }
-            other => Self::negative(other.to_string()),
+            other => Self::negative(other),
         }
     }
 }
@@ -295,7 +270,7 @@ impl From<NodeError> for Failure {
                 "the lifetime is longer than this network allows (7 days, unless its parameters say otherwise); give a \
                  shorter one with --ttl",
             ),
-            NodeError::Record(error) => Self::usage(error.to_string()),
+            NodeError::Record(error) => Self::usage(error),
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
                 Self::negative("no node acknowledged the record; try again")
             }
@@ -303,17 +278,15 @@ impl From<NodeError> for Failure {
                 "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
                  expires; try again, or lower --quorum"
             )),
-            error @ NodeError::HoldersFailed { .. } => {
-                Self::negative(format!("{error}; try again later, or add nodes"))
-            }
+            NodeError::HoldersFailed { .. } => Self::negative(error).and("try again later, or add nodes"),
             NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
             NodeError::Conflict { current: 0 } => {
-                Self::negative("the record does not exist; create it with --expected 0".to_owned())
+                Self::negative("the record does not exist; create it with --expected 0")
             }
             NodeError::Conflict { current } => Self::negative(format!(
                 "version {current} exists already; read it and write a newer one"
             )),
-            other => Self::negative(other.to_string()),
+            other => Self::negative(other),
         }
     }
 }
@@ -330,7 +303,7 @@ impl From<JoinError> for Failure {
                 "no bootstrap node can be used ({error}); check that it runs there, that it belongs to the same network, \
                  and that no firewall blocks UDP"
             )),
-            other => Self::usage(other.to_string()),
+            other => Self::usage(other),
         }
     }
 }
@@ -344,7 +317,7 @@ impl From<SpawnError> for Failure {
             SpawnError::Key(
                 KeyFileError::Unwritable { source, .. } | KeyFileError::Unreadable { source, .. },
             ) => advice_on(source),
-            // The error has its own advice.
+            // The error has its own hint.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
             SpawnError::Table(_) => "; change limits.table_contacts in the config file",
             SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
@@ -354,7 +327,7 @@ impl From<SpawnError> for Failure {
     }
 }
 
-/// Advice on an error of the operating system with a file in the data directory.
+/// The hint for an I/O error in the data directory.
 fn advice_on(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
@@ -367,13 +340,32 @@ fn advice_on(error: &io::Error) -> &'static str {
     }
 }
 
+/// Wrong input and local errors give exit status 2, errors of the network exit status 1.
+impl From<GetFileError> for Failure {
+    fn from(error: GetFileError) -> Self {
+        match error {
+            GetFileError::TooLarge { .. } => Self::usage(error).and("raise the limit with --max-bytes"),
+            GetFileError::DiskFull { .. } => {
+                Self::usage(error).and("make space there, or give another file with -o")
+            }
+            GetFileError::TinyValues
+            | GetFileError::Target { .. }
+            | GetFileError::Write(_)
+            | GetFileError::Encrypted
+            | GetFileError::WrongSecret
+            | GetFileError::NotEncrypted => Self::usage(error),
+            _ => Self::negative(error),
+        }
+    }
+}
+
 impl From<DenyFileError> for Failure {
     fn from(error: DenyFileError) -> Self {
         Self::usage(chain(&error))
     }
 }
 
-/// An error and its causes in one line. A cause that the text before has already is left out.
+/// Formats an error and its causes in one line. Causes that the text already contains are left out.
 pub(crate) fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

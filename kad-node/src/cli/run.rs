@@ -9,23 +9,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kad_core::{Key, NetworkId, UnixTime};
+use futures::TryFutureExt as _;
+use kad_core::{Key, NetworkId};
 use kad_node::files::pinned::{PinError, PinnedFiles};
-use kad_node::{DenyList, JoinError, Mdns, Node, RoleChoice};
+use kad_node::{Builder, DenyList, JoinError, Mdns, Node};
 use serde_json::{Map, json};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
-use super::arguments::{JoinArgs, read_key};
-use super::config::{Role, Table};
+use super::arguments::JoinArgs;
+use super::config::{ConfigFile, Role, Table, given_or};
 use super::control::named;
 use super::forward::serve::ForwardArgs;
+use super::key::read_key;
 use super::log::{Log, LogFormat};
 use super::parse::{parse_duration, parse_listen};
-use super::pinner::{Pinner, Pins};
-use super::reply::{self, Answer, Failure};
+use super::pinner::Pinner;
+use super::reply::{self, Answer, CommandResult, Failure};
 use super::signals::{Stop, listen_to};
 use super::status::Running;
 
@@ -93,19 +95,55 @@ pub(crate) struct Args {
 }
 
 impl Args {
-    /// Whether an option says how the node itself runs.
+    /// Whether a flag configures the node itself.
     pub(crate) fn has_node_options(&self) -> bool {
         let has_switch =
             self.no_store || self.no_peer_record || self.no_relay || self.no_port_mapping || self.mdns;
         let has_file = self.key.is_some() || self.deny.is_some();
         let has_address = !self.listen.is_empty() || self.metrics.is_some();
-        has_switch
-            || self.forward.is_given()
-            || has_file
-            || has_address
-            || self.role.is_some()
-            || self.table.is_some()
-            || self.report.is_some()
+        let has_mode = self.role.is_some() || self.table.is_some() || self.report.is_some();
+        has_switch || has_file || has_address || has_mode || self.forward.is_given()
+    }
+
+    /// The config file, or the defaults, overridden by these flags.
+    fn settings(&self) -> Result<ConfigFile, Failure> {
+        let mut settings = self.join.settings()?;
+        settings.listen = given_or(&self.listen, &settings.listen);
+        settings.data = named(self.data.as_ref()).or(settings.data);
+        settings.key = self.key.clone().or(settings.key);
+        settings.deny = self.deny.clone().or(settings.deny);
+        settings.metrics = self.metrics.or(settings.metrics);
+        settings.role = self.role.unwrap_or(settings.role);
+        settings.table = self.table.unwrap_or(settings.table);
+        settings.peer_record &= !self.no_peer_record;
+        settings.relay &= !self.no_relay;
+        settings.port_mapping &= !self.no_port_mapping;
+        Ok(settings)
+    }
+
+    fn builder(&self, settings: &ConfigFile) -> Result<Builder, Failure> {
+        let mut builder = settings
+            .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
+            .role(settings.role.into())
+            .table(settings.table())
+            .stores(!self.no_store)
+            .peer_record(settings.peer_record)
+            .relay(settings.relay)
+            .port_mapping(settings.port_mapping);
+        builder = settings.listen.iter().copied().fold(builder, Builder::listen);
+        if let Some(path) = &settings.key {
+            builder = builder.keypair(read_key(path)?);
+        }
+        if let Some(path) = &settings.deny {
+            builder = builder.deny(DenyList::read(path)?);
+        }
+        match &settings.data {
+            Some(directory) => builder = builder.data(directory),
+            None => {
+                tracing::info!("no data directory is given: identity, records and contacts are not saved");
+            }
+        }
+        Ok(builder)
     }
 }
 
@@ -113,78 +151,41 @@ impl Args {
 const SIGXFSZ: i32 = 25;
 
 /// Runs a node that pins these files, and those that its data directory pins already.
-pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure> {
-    let file = args.join.network.config()?;
-    let _log = Log::of_daemon(args.log_format, &file.log)?;
-    // Signals are caught from here on.
+pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
+    let settings = args.settings()?;
+    let _log = Log::of_daemon(args.log_format, &settings.log)?;
     let mut stop = Stop::of_daemon()?;
     let hangup = listen_to(SignalKind::hangup())?;
-    // The write fails, and the process goes on.
+    // With the signal caught, such a write fails instead of ending the process.
     let _too_large = listen_to(SignalKind::from_raw(SIGXFSZ))?;
 
-    let network = args.join.network.name(&file);
-    let data = named(args.data.as_ref()).or_else(|| file.data.clone());
+    let data = settings.data.as_deref();
     if !pin.is_empty() {
-        let data = data.as_ref().ok_or_else(|| {
-            Failure::usage("pinned files are stored in a data directory; give one with --data DIR")
-        })?;
+        let missing = "pinned files are stored in a data directory; give one with --data DIR";
+        let data = data.ok_or_else(|| Failure::usage(missing))?;
         // A list that does not fit is refused before the node starts.
-        let network = NetworkId::new(&network, &file.parameters);
+        let network = NetworkId::new(&settings.network, &settings.parameters);
         PinnedFiles::open(data, network)?.new_of(pin.iter().copied())?;
     }
-    let listen = if args.listen.is_empty() {
-        file.listen.clone()
-    } else {
-        args.listen
-    };
-    let forward = args.forward.or(&file);
+    let forward = args.forward.or(&settings);
     forward.check()?;
-    let role = args.role.unwrap_or(file.role).into();
-    let membership = args.join.network.membership(&file);
-    let mdns = if args.mdns { Mdns::Always } else { Mdns::Auto };
-    let peer_record = file.peer_record && !args.no_peer_record;
-    let is_in_mainline = peer_record && role != RoleChoice::Client && args.join.mainline(&file);
-    let mut builder = (args.join.builder(&file)?)
-        .role(role)
-        .table(file.table(args.table.unwrap_or(file.table)))
-        .stores(!args.no_store)
-        .peer_record(peer_record)
-        .relay(file.relay && !args.no_relay)
-        .port_mapping(file.port_mapping && !args.no_port_mapping)
-        .mdns(args.join.mdns(&file, mdns));
-    for address in &listen {
-        builder = builder.listen(*address);
-    }
-    if let Some(path) = args.key.as_ref().or(file.key.as_ref()) {
-        builder = builder.keypair(read_key(path)?);
-    }
-    let deny = args.deny.or_else(|| file.deny.clone());
-    if let Some(path) = &deny {
-        builder = builder.deny(DenyList::read(path)?);
-    }
-    match &data {
-        Some(directory) => builder = builder.data(directory),
-        None => tracing::info!("no data directory is given: identity, records and contacts are not saved"),
-    }
+    let builder = args.builder(&settings)?;
     // A port in use is reported before the node starts.
-    let metrics = match args.metrics.or(file.metrics) {
+    let metrics = match settings.metrics {
         Some(address) => Some(metrics::listen(address).await?),
         None => None,
     };
-    let node = tokio::select! {
-        spawned = builder.spawn() => spawned?,
-        signal = stop.signal() => return Err(Failure::ended_by(signal)),
-    };
+    let node = stop.interruptible(builder.spawn().err_into()).await?;
     let mut tasks = JoinSet::new();
     let started = async {
         forward.serve(&node)?;
-        announce::announce(&node, &network, &listen, is_in_mainline);
+        announce::announce(&node, &settings);
         tasks.spawn(watch_joining(node.clone()));
-        tasks.spawn(reload(node.clone(), deny, hangup));
+        tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
         let running = Running {
             node: node.clone(),
-            role,
-            data: data.clone(),
+            role: settings.role.into(),
+            data: settings.data.clone(),
             started: Instant::now(),
         };
         if let Some(listener) = metrics {
@@ -193,25 +194,20 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
         if let Some(every) = args.report {
             tasks.spawn(report(running.clone(), every));
         }
-        if let Some(data) = &data {
-            let pins = open_pins(&node, data, pin)?;
+        if let Some(data) = data {
+            let pinner = open_pins(&node, data, pin)?;
             let control = Control {
                 running,
-                membership,
-                k: usize::from(file.parameters.k),
-                pins: pins.clone(),
+                network: args.join.network.resolved(&settings),
+                k: usize::from(settings.parameters.k),
+                pinner: pinner.clone(),
             };
-            tasks.spawn(control.serve(data.clone()));
-            if let Some(pins) = pins {
-                let pinner = Pinner {
-                    node: node.clone(),
-                    pins,
-                    max_bytes: file.limits().max_own_bytes,
-                };
-                tasks.spawn(pinner.run());
+            tasks.spawn(control.serve(data.to_owned()));
+            if let Some(pinner) = pinner {
+                tasks.spawn(pinner.run(settings.limits().max_own_bytes));
             }
         }
-        wait_for_stop(&node, stop.wait()).await
+        wait_for_stop(&node, stop.signal()).await
     };
     let outcome = started.await;
     // No other line may follow the last one, which reports the end.
@@ -222,27 +218,25 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> Result<Answer, Failure
         return Err(failure);
     }
     tracing::info!("stopping; a second signal ends the process at once");
-    tokio::select! {
-        stopped = shut_down(&node, file.hand_off(), data.as_deref()) => stopped,
-        signal = stop.signal() => Err(Failure::ended_by(signal)),
-    }
+    stop.interruptible(shut_down(&node, settings.hand_off(), data))
+        .await
 }
 
 /// Prints the status at an interval, until the node stops.
 async fn report(running: Running, every: Duration) {
     let mut ticks = tokio::time::interval(every);
-    // Counters are totals since the start, so no report needs to be made up for.
+    // Counters are totals since the start, so missed reports can be skipped.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let Ok(status) = running.status().await else {
             return;
         };
-        status.print_report();
+        reply::item(&json!({ "report": status.json }), status.text);
     }
 }
 
-async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Result<Answer, Failure> {
+async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> CommandResult {
     let handed_off = node.hand_off(hand_off).await.unwrap_or_default();
     let stats = node.stats().await?.core;
     let refused: Map<_, _> = (stats.refused.by_name().into_iter())
@@ -250,11 +244,8 @@ async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Resu
         .collect();
     let report = node.shutdown().await?;
     let (contacts, records) = (report.contacts, report.records);
-    let text = match data {
-        Some(data) => format!(
-            "stopped; {contacts} contacts and {records} records are saved in {}",
-            data.display()
-        ),
+    let text = match data.map(Path::display) {
+        Some(data) => format!("stopped; {contacts} contacts and {records} records are saved in {data}"),
         None => "stopped; nothing was saved (no --data directory)".to_owned(),
     };
     let fields = json!({
@@ -271,29 +262,25 @@ async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Resu
 }
 
 /// Waits for a signal. If the node stops without one, the command fails, so that a service manager restarts it.
-async fn wait_for_stop(node: &Node, signal: impl Future<Output = ()>) -> Result<(), Failure> {
+async fn wait_for_stop(node: &Node, signal: impl Future) -> Result<(), Failure> {
     tokio::select! {
-        () = signal => Ok(()),
+        _ = signal => Ok(()),
         () = node.ended() => Err(Failure::negative("the node has stopped unexpectedly; see its log, and restart it")),
     }
 }
 
 impl From<PinError> for Failure {
     fn from(error: PinError) -> Self {
-        Self::usage(error.to_string())
+        Self::usage(error)
     }
 }
 
 /// Opens the list of pinned files and adds these. If the list is damaged and nothing is to be added, the node runs
 /// without it.
-fn open_pins(node: &Node, data: &Path, pin: Vec<Key>) -> Result<Option<Arc<Pins>>, Failure> {
+fn open_pins(node: &Node, data: &Path, pin: Vec<Key>) -> Result<Option<Arc<Pinner>>, Failure> {
     let is_needed = !pin.is_empty();
-    let opened = PinnedFiles::open(data, node.network()).and_then(|mut files| {
-        files.add(pin, UnixTime::system())?;
-        Ok(files)
-    });
-    match opened {
-        Ok(files) => Ok(Some(Arc::new(Pins::new(files)))),
+    match Pinner::open(node.clone(), data, pin) {
+        Ok(pinner) => Ok(Some(Arc::new(pinner))),
         Err(error) if is_needed => Err(error.into()),
         Err(error) => {
             tracing::error!(%error, "pinned files are not checked");

@@ -1,5 +1,6 @@
 //! The signals that end a command.
 
+use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::reply::Failure;
@@ -9,7 +10,7 @@ pub(crate) fn listen_to(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
-/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal).
+/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation on.
 pub(crate) struct Stop {
     interrupt: Signal,
     terminate: Signal,
@@ -20,14 +21,11 @@ pub(crate) struct Stop {
 impl Stop {
     /// For a command at a terminal.
     pub(crate) fn new() -> Result<Self, Failure> {
-        let hangup = match is_hangup_ignored() {
-            true => None,
-            false => Some(listen_to(SignalKind::hangup())?),
-        };
-        Ok(Self {
-            hangup,
-            ..Self::of_daemon()?
-        })
+        let mut stop = Self::of_daemon()?;
+        if !is_hangup_ignored() {
+            stop.hangup = Some(listen_to(SignalKind::hangup())?);
+        }
+        Ok(stop)
     }
 
     /// For a daemon, which SIGHUP does not end.
@@ -44,22 +42,24 @@ impl Stop {
     /// # Cancel safety
     /// Dropping the future loses no signal.
     pub(crate) async fn signal(&mut self) -> SignalKind {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
-            }
-        };
+        let hangup = OptionFuture::from(self.hangup.as_mut().map(Signal::recv));
         tokio::select! {
             _ = self.interrupt.recv() => SignalKind::interrupt(),
             _ = self.terminate.recv() => SignalKind::terminate(),
-            _ = hangup => SignalKind::hangup(),
+            Some(_) = hangup => SignalKind::hangup(),
         }
     }
 
-    /// Waits for the next signal.
-    pub(crate) async fn wait(&mut self) {
-        self.signal().await;
+    /// Runs `work` to its end, unless a signal cancels it first.
+    pub(crate) async fn interruptible<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            signal = self.signal() => Err(Failure::ended_by(signal)),
+            result = work => result,
+        }
     }
 }
 

@@ -1,17 +1,16 @@
-//! `status` and `peers`: how a running node does, and the contacts in its routing table.
+//! `status` and `peers`: the health of a running node, and the contacts in its routing table.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use indicatif::DecimalBytes;
+use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_node::{JoinError, JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
 use serde_json::json;
 
-use super::control::{self, NodeArgs, Request};
-use super::reply::{Answer, Failure, table};
-use super::stored::{addresses, contact_json};
+use super::reply::Answer;
+use super::stored::{addresses, contact_list};
 
 /// Free space below which a disk counts as nearly full: this, or a twentieth of a smaller disk.
 const LEAST_FREE: u64 = 1_000_000_000;
@@ -19,20 +18,11 @@ const LEAST_FREE: u64 = 1_000_000_000;
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
 const CLOCK_WARNING: u64 = 60;
 
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
-                  Exit status 0: the node is healthy. Exit status 1: it does not run, has no peers, cannot store records, or \
-                  its disk is nearly full."
-)]
-pub(crate) struct StatusArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-}
+pub(crate) const STATUS_HELP: &str = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
+    Exit status 0: the node is healthy. Exit status 1: it does not run, has no peers, cannot store records, or its disk is \
+    nearly full.";
 
-pub(crate) async fn status(args: StatusArgs) -> Result<Answer, Failure> {
-    control::ask_running(&args.node.directory(None)?, &Request::Status).await
-}
+pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/kad-node";
 
 /// A running node, and how it was started.
 #[derive(Debug, Clone)]
@@ -52,31 +42,20 @@ impl Running {
         let reachability = node.reachability().unwrap_or_default();
         let disk = self.data.as_deref().and_then(Disk::of);
         let problems = problems(node, core.contacts, disk);
-        let health = if problems.is_empty() {
-            "healthy"
-        } else {
-            "unhealthy"
-        };
-        let clock = core
+        let is_healthy = problems.is_empty();
+        let health = if is_healthy { "healthy" } else { "unhealthy" };
+        let skew = core
             .clock_offset
             .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING);
-        let warning = clock.map(|offset| {
+        let warning = skew.map(|offset| {
             format!("the clocks of the peers differ by {offset:+} s from that of this machine; set it, for instance with NTP")
         });
+        let (candidates, relays) = (reachability.candidates.iter(), reachability.relays.iter());
         let mut at = addresses(&node.local().address);
-        at.extend(
-            reachability
-                .candidates
-                .iter()
-                .map(|candidate| candidate.address.to_string()),
-        );
+        at.extend(candidates.map(|candidate| candidate.address.to_string()));
         at.sort_unstable();
         at.dedup();
-        let relays: Vec<_> = reachability
-            .relays
-            .iter()
-            .map(|relay| relay.id.to_string())
-            .collect();
+        let relays: Vec<_> = relays.map(|relay| relay.id.to_string()).collect();
         let (role, why) = (role_name(node), why(node, self.role, &reachability));
         let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
@@ -85,47 +64,38 @@ impl Running {
         let mut lines = Vec::new();
         let mut row = |name: &str, value: String| lines.push(format!("{name:<10} {value}"));
         row("health", health.to_owned());
-        problems
-            .iter()
-            .for_each(|problem| row("problem", problem.clone()));
-        warning.iter().for_each(|warning| row("warning", warning.clone()));
+        for problem in &problems {
+            row("problem", problem.clone());
+        }
+        if let Some(warning) = &warning {
+            row("warning", warning.clone());
+        }
         row("role", format!("{role}: {why}"));
         row("node id", node.id().to_string());
         row("addresses", at.join(", "));
         if !relays.is_empty() {
             row("relays", relays.join(", "));
         }
-        let of = size.map_or_else(String::new, |size| {
-            format!(", in a network of about {size} nodes")
-        });
-        row(
-            "peers",
-            format!("{}, {} connections{of}", core.contacts, transport.connections),
-        );
-        row(
-            "records",
-            format!("{}, {}", storage.records, DecimalBytes(storage.bytes)),
-        );
+        let mut peers = format!("{}, {} connections", core.contacts, transport.connections);
+        peers.extend(size.map(|size| format!(", in a network of about {size} nodes")));
+        row("peers", peers);
+        let (records, bytes) = (storage.records, DecimalBytes(storage.bytes));
+        row("records", format!("{records}, {bytes}"));
         if let Some(disk) = disk {
             row("disk", format!("{} free", DecimalBytes(disk.free)));
         }
-        let (sent, received) = (
-            DecimalBytes(transport.bytes_sent),
-            DecimalBytes(transport.bytes_received),
-        );
+        let [sent, received] = [transport.bytes_sent, transport.bytes_received].map(DecimalBytes);
         row("traffic", format!("{sent} sent, {received} received"));
         if let Some(offset) = core.clock_offset {
             row("clock", format!("that of the peers {offset:+} s"));
         }
-        row(
-            "uptime",
-            format!("{}, version {version}", humantime::format_duration(uptime)),
-        );
+        let duration = humantime::format_duration(uptime);
+        row("uptime", format!("{duration}, version {version}"));
 
         let fields = json!({
             "health": health,
             "problems": problems,
-            "warnings": warning.into_iter().collect::<Vec<_>>(),
+            "warnings": warning.as_slice(),
             "id": node.id().to_string(),
             "role": role,
             "why": why,
@@ -144,26 +114,15 @@ impl Running {
             "uptime_s": uptime.as_secs(),
             "version": version,
         });
-        Ok(Answer::new(fields, lines.join("\n")).negative_if(!problems.is_empty()))
+        Ok(Answer::new(fields, lines.join("\n")).negative_if(!is_healthy))
     }
 
     /// The answer to `peers`.
     pub(crate) async fn peers(&self) -> Result<Answer, NodeError> {
-        let mut table = table(&["common prefix, bits", "node id", "addresses"]);
-        let mut peers = Vec::new();
-        for (bits, contact) in self.node.contacts().await? {
-            table.add_row([
-                bits.to_string(),
-                contact.id.to_string(),
-                contact.address.to_string(),
-            ]);
-            let mut fields = contact_json(&contact);
-            fields["prefix_bits"] = json!(bits);
-            peers.push(fields);
-        }
+        let (peers, table) = contact_list(self.node.contacts().await?);
         let text = match peers.is_empty() {
             true => "the node has no peers; 'kad-node status' says what to do".to_owned(),
-            false => table.trim_fmt(),
+            false => table,
         };
         Ok(Answer::new(json!({ "peers": peers }), text))
     }
@@ -191,7 +150,7 @@ impl Disk {
     }
 }
 
-/// Why a node cannot do its work, each with what to do.
+/// The reasons why a node is unhealthy, each with a hint.
 pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<String> {
     let mut problems = Vec::new();
     if let Some(error) = node.store_error() {
@@ -222,26 +181,18 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<
 
 /// Why the node is in its role, and how to change that.
 fn why<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> String {
-    let verified = reachability
-        .candidates
-        .iter()
-        .find(|candidate| candidate.kind == CandidateKind::Verified);
+    let mut candidates = reachability.candidates.iter();
+    let verified = candidates.find(|candidate| candidate.kind == CandidateKind::Verified);
     match (choice, *node.role().borrow(), verified) {
         (RoleChoice::Server | RoleChoice::Client, ..) => "by configuration".to_owned(),
         (_, Role::Server, Some(verified)) => format!("peers have reached it at {}", verified.address),
         (_, Role::Server, None) => {
             "it is presumed reachable, as the first node or in a private network".to_owned()
         }
-        (_, Role::Client, _) => {
-            let ports: Vec<_> = addresses(&node.local().address);
-            let port = ports
-                .first()
-                .and_then(|address| Some(address.rsplit_once(':')?.1));
-            format!(
-                "no new peer has reached it yet; to make it a server, forward UDP port {} to this machine",
-                port.unwrap_or_default()
-            )
-        }
+        (_, Role::Client, _) => format!(
+            "no new peer has reached it yet; to make it a server, forward UDP port {} to this machine",
+            node.local().address.sockets()[0].port()
+        ),
     }
 }
 
@@ -250,15 +201,4 @@ pub(crate) fn role_name(node: &Node) -> &'static str {
         Role::Client => "client",
         Role::Server => "server",
     }
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kad-node peers --data /var/lib/kad-node")]
-pub(crate) struct PeersArgs {
-    #[command(flatten)]
-    node: NodeArgs,
-}
-
-pub(crate) async fn peers(args: PeersArgs) -> Result<Answer, Failure> {
-    control::ask_running(&args.node.directory(None)?, &Request::Peers).await
 }

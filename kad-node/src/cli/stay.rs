@@ -8,29 +8,27 @@ use kad_node::Node;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::client::join_and;
+use super::client::{dht_client, with_own_node};
 use super::lists::ItemReporter;
 use super::provide::{Announcement, ProvideArgs, report};
-use super::reply::{Answer, Failure};
+use super::reply::{CommandResult, Failure};
 use super::signals::Stop;
 
-/// Until failed announcements are repeated.
+/// Delay until failed announcements are repeated.
 const RETRY: Duration = Duration::from_secs(60);
 
-pub(crate) async fn stay(args: ProvideArgs) -> Result<Answer, Failure> {
-    // Signals are caught from here on.
+pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
     let mut stop = Stop::new()?;
     let (announcement, client) = args.read().await?;
-    join_and(&client.join().await?, async |node| {
+    with_own_node(dht_client(&client.settings().await?)?, async |node| {
         tokio::select! {
             failed = renew(node, &announcement) => return Err(failed),
-            () = stop.wait() => {}
+            _ = stop.signal() => {}
         }
-        let mut reporter = ItemReporter::of_failures("withdrawing", announcement.keys.len());
-        tokio::select! {
-            withdrawn = announcement.withdraw(node, |one| report(&mut reporter, one)) => withdrawn?,
-            signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        }
+        let mut reporter = ItemReporter::new("withdrawing", announcement.keys.len());
+        reporter.only_failures = true;
+        let withdrawing = announcement.withdraw(node, |one| report(&mut reporter, one));
+        stop.interruptible(withdrawing).await?;
         reporter.end(json!({ "withdrawn": true }), "keys", "withdrawn")
     })
     .await
@@ -44,22 +42,14 @@ async fn renew(node: &Node, announcement: &Announcement) -> Failure {
     let mut is_first = true;
     loop {
         let now = Instant::now();
-        let keys: Vec<Key> = match now >= next {
-            true => {
-                next = now + every;
-                announcement.keys.clone()
-            }
-            false => failed.iter().copied().collect(),
-        };
-        // Later rounds report failures only.
-        let reporter = if is_first {
-            ItemReporter::new
-        } else {
-            ItemReporter::of_failures
-        };
-        let mut reporter = reporter("announcing", keys.len());
+        let mut keys = Vec::from_iter(std::mem::take(&mut failed));
+        if now >= next {
+            next = now + every;
+            keys.clone_from(&announcement.keys);
+        }
+        let mut reporter = ItemReporter::new("announcing", keys.len());
+        reporter.only_failures = !is_first;
         is_first = false;
-        failed.clear();
         let announcing = announcement.announce(node, keys, |one| {
             if one.outcome.is_err() {
                 failed.insert(one.key);

@@ -7,10 +7,24 @@ use kad_node::Stored;
 use serde_json::{Value, json};
 
 use super::parse::until;
-use super::reply::with_expiry;
+use super::reply::{table, with_expiry};
 
 pub(crate) fn contact_json(contact: &Contact<QuicAddress>) -> Value {
     json!({ "id": contact.id.to_string(), "addresses": addresses(&contact.address) })
+}
+
+/// Contacts with the length in bits of the prefix that they share with a key, as JSON objects and as a table.
+pub(crate) fn contact_list(
+    contacts: impl IntoIterator<Item = (u32, Contact<QuicAddress>)>,
+) -> (Vec<Value>, String) {
+    let mut table = table(&["common prefix, bits", "node id", "addresses"]);
+    let mut objects = Vec::new();
+    for (bits, contact) in contacts {
+        let (id, address) = (contact.id.to_string(), &contact.address);
+        objects.push(json!({ "id": id, "addresses": addresses(address), "prefix_bits": bits }));
+        table.add_row([bits.to_string(), id, address.to_string()]);
+    }
+    (objects, table.trim_fmt())
 }
 
 pub(crate) fn addresses(address: &QuicAddress) -> Vec<String> {

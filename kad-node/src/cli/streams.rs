@@ -16,7 +16,7 @@ use super::reply::{self, Failure};
 
 /// A file to read, or standard input.
 pub(crate) struct Source {
-    name: String,
+    pub(crate) name: String,
     reader: Pin<Box<dyn AsyncRead + Send>>,
     /// For a regular file: a second handle, and its metadata when it was opened.
     file: Option<(std::fs::File, Metadata)>,
@@ -60,7 +60,8 @@ impl Source {
         &mut self.reader
     }
 
-    /// Reads everything, if that is at most `limit` bytes. Otherwise the reader starts from the beginning again.
+    /// Reads everything, if that is at most `limit` bytes. Otherwise returns `None`, and the next read starts at the
+    /// beginning again.
     pub(crate) async fn read_small(&mut self, limit: usize) -> Result<Option<Vec<u8>>, Failure> {
         let mut bytes = Vec::new();
         let mut bounded = (&mut self.reader).take(limit as u64 + 1);
@@ -112,14 +113,12 @@ fn unreadable(name: &str, error: &io::Error) -> Failure {
 }
 
 /// The destination of `-o`. A regular file is created or replaced only once its content is complete.
-pub(crate) enum Sink {
-    Stdout(tokio::io::Stdout),
-    File {
-        path: PathBuf,
-        file: File,
-        /// Replaces `path` in the end. `None` for pipes and devices, which are written directly.
-        temporary: Option<NamedTempFile>,
-    },
+pub(crate) struct Sink {
+    pub(crate) writer: Box<dyn AsyncWrite + Send + Unpin>,
+    /// `None` for standard output.
+    path: Option<PathBuf>,
+    /// Replaces `path` in the end. `None` for standard output, pipes and devices, which are written directly.
+    temporary: Option<NamedTempFile>,
 }
 
 impl Sink {
@@ -127,92 +126,74 @@ impl Sink {
     /// it is standard output, where JSON would mix with the data.
     pub(crate) fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
-            return match reply::is_json() {
-                true => Err(Failure::usage(
+            if reply::is_json() {
+                return Err(Failure::usage(
                     "with --json, standard output has the JSON object; give a file for the data with -o FILE",
-                )),
-                false => Ok(Self::Stdout(tokio::io::stdout())),
-            };
-        };
-        let failed = |error: io::Error| unwritable(path, &error);
-        let found = std::fs::metadata(path).ok();
-        if found.as_ref().is_some_and(Metadata::is_dir) {
-            return Err(failed(io::Error::other("it is a directory")));
-        }
-        if found.is_some_and(|found| !found.is_file()) {
-            let file = std::fs::OpenOptions::new().write(true).open(path);
-            return Ok(Self::File {
-                path: path.to_owned(),
-                file: File::from_std(file.map_err(failed)?),
+                ));
+            }
+            return Ok(Self {
+                writer: Box::new(tokio::io::stdout()),
+                path: None,
                 temporary: None,
             });
-        }
-        // A symbolic link stays, and its target is replaced.
-        let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-        let temporary = temporary(&path).map_err(failed)?;
-        Ok(Self::File {
-            path,
-            file: File::from_std(temporary.reopen().map_err(failed)?),
-            temporary: Some(temporary),
+        };
+        let failed = |error: io::Error| unwritable(path, &error);
+        let (file, path, temporary) = match std::fs::metadata(path) {
+            Ok(found) if found.is_dir() => return Err(failed(io::Error::other("it is a directory"))),
+            Ok(found) if !found.is_file() => (
+                std::fs::File::options().write(true).open(path),
+                path.to_owned(),
+                None,
+            ),
+            _ => {
+                // A symbolic link stays, and its target is replaced.
+                let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+                let temporary = temporary(&path).map_err(failed)?;
+                (temporary.reopen(), path, Some(temporary))
+            }
+        };
+        Ok(Self {
+            writer: Box::new(File::from_std(file.map_err(failed)?)),
+            path: Some(path),
+            temporary,
         })
     }
 
     /// The regular file to create or replace.
     pub(crate) fn path(&self) -> Option<&Path> {
-        match self {
-            Self::File { path, temporary, .. } => temporary.as_ref().map(|_| path.as_path()),
-            Self::Stdout(_) => None,
-        }
+        self.temporary.as_ref().and(self.path.as_deref())
     }
 
-    /// Free space on the disk, if standard output is redirected to a file.
+    /// Free space on the disk, if the sink is standard output and that is redirected to a file.
     pub(crate) fn room(&self) -> Option<u64> {
-        let Self::Stdout(out) = self else {
-            return None;
-        };
-        let file = std::fs::File::from(out.as_fd().try_clone_to_owned().ok()?);
+        let file = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
         let disk = nix::sys::statvfs::fstatvfs(&file).ok()?;
-        let is_on_disk = file.metadata().ok()?.is_file() && disk.blocks() > 0;
+        let is_on_disk = self.path.is_none() && file.metadata().ok()?.is_file() && disk.blocks() > 0;
         is_on_disk.then(|| disk.blocks_available().saturating_mul(disk.fragment_size()))
     }
 
-    pub(crate) fn writer(&mut self) -> &mut (dyn AsyncWrite + Send + Unpin) {
-        match self {
-            Self::Stdout(out) => out,
-            Self::File { file, .. } => file,
-        }
-    }
-
     pub(crate) async fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
-        let written = self.writer().write_all(bytes).await;
+        let written = self.writer.write_all(bytes).await;
         written.map_err(|error| self.failed(&error))
     }
 
-    /// Flushes the data to disk and gives the file its name. It keeps the permissions of a file that it replaces.
+    /// Flushes the data to disk and renames the temporary file. It keeps the permissions of a file that it replaces.
     pub(crate) async fn finish(mut self) -> Result<(), Failure> {
-        let flushed = self.writer().flush().await;
-        flushed.map_err(|error| self.failed(&error))?;
-        let Self::File {
-            path,
-            temporary: Some(temporary),
-            ..
-        } = self
-        else {
+        self.writer.flush().await.map_err(|error| self.failed(&error))?;
+        let (Some(path), Some(temporary)) = (self.path.clone(), self.temporary.take()) else {
             return Ok(());
         };
-        let target = path.clone();
-        let commit = move || atomic_file::commit(temporary.path(), &target, Existing::ReplaceContent);
+        let commit = move || atomic_file::commit(temporary.path(), &path, Existing::ReplaceContent);
         let committed = tokio::task::spawn_blocking(commit).await;
-        committed
-            .unwrap_or_else(|panic| Err(panic.into()))
-            .map_err(|error| unwritable(&path, &error))
+        let committed = committed.unwrap_or_else(|panic| Err(panic.into()));
+        committed.map_err(|error| self.failed(&error))
     }
 
     pub(crate) fn failed(&self, error: &io::Error) -> Failure {
-        match self {
-            Self::Stdout(_) if error.kind() == io::ErrorKind::BrokenPipe => Failure::unwanted(),
-            Self::Stdout(_) => Failure::usage(format!("standard output cannot be written: {error}")),
-            Self::File { path, .. } => unwritable(path, error),
+        match &self.path {
+            Some(path) => unwritable(path, error),
+            None if error.kind() == io::ErrorKind::BrokenPipe => Failure::unwanted(),
+            None => Failure::usage(format!("standard output cannot be written: {error}")),
         }
     }
 }

@@ -7,19 +7,19 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::ValueEnum;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use indicatif::DecimalBytes;
 use kad_net::WireAddress as _;
-use kad_node::files::{FetchOptions, FileOptions};
-use kad_node::{Node, Peer};
+use kad_node::Node;
+use kad_node::files::{self, FetchOptions, FileOptions};
 use serde_json::json;
 
 use self::load::Summary;
 use super::parse::millis;
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure};
+use super::reply::{self, Answer, CommandResult, Failure};
 use super::signals::Stop;
 
 /// Each node needs a socket, some tasks and up to 20 MB of memory.
@@ -28,7 +28,7 @@ const MAX_NODES: u64 = 1_000;
 /// Nodes that join at a time, all through the first.
 const MAX_JOINING: usize = 8;
 
-/// Interval at which a node is asked whether it is idle.
+/// Interval between two checks whether a node is idle.
 const IDLE_CHECK: Duration = Duration::from_millis(10);
 
 /// Longest wait for a node to become idle.
@@ -37,7 +37,7 @@ const IDLE_WITHIN: Duration = Duration::from_secs(30);
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
 
-#[derive(Debug, Clone, ClapArgs)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(
     after_help = "Examples:\n  kad-node testnet\n  kad-node testnet --file holiday.jpg --kill 0.5\n  \
                   kad-node testnet --keep\n\n\
@@ -81,15 +81,12 @@ fn share(text: &str) -> Result<f64, String> {
     share.ok_or_else(|| "give a number from 0 to 0.5".to_owned())
 }
 
-pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
+pub(crate) async fn execute(args: Args) -> CommandResult {
     let mut stop = Stop::new()?;
     let data = (args.store == Store::Redb).then(tempfile::tempdir).transpose();
-    let data =
-        data.map_err(|error| Failure::usage(format!("{error}; name a writable directory with TMPDIR")))?;
-    let (mut answer, nodes, key) = tokio::select! {
-        signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        ran = run(&args, data.as_ref().map(AsRef::as_ref)) => ran?,
-    };
+    let data = data.map_err(|error| Failure::usage(error).and("name a writable directory with TMPDIR"))?;
+    let demo = run(&args, data.as_ref().map(AsRef::as_ref));
+    let (mut answer, nodes, key) = stop.interruptible(demo).await?;
     if args.keep {
         answer.print();
         let (network, peer) = (name(), first(&nodes));
@@ -98,7 +95,7 @@ pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
         reply::aside(&format!("  kad-node put FILE {join}"));
         reply::aside(&format!("  kad-node get {key} {join} -o copy"));
         reply::aside("Press Ctrl-C to stop it.");
-        stop.wait().await;
+        stop.signal().await;
     }
     join_all(nodes.iter().map(Node::shutdown)).await;
     Ok(answer)
@@ -108,14 +105,12 @@ pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
 async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, String), Failure> {
     let content = match &args.file {
         Some(path) => tokio::fs::read(path).await.map_err(|error| {
-            Failure::usage(format!(
-                "{} cannot be read: {error}; give another file",
-                path.display()
-            ))
+            let name = path.display();
+            Failure::usage(format!("{name} cannot be read: {error}; give another file"))
         })?,
         None => {
             let mut noise = vec![0; DEFAULT_BYTES];
-            getrandom::fill(&mut noise).map_err(|error| Failure::usage(error.to_string()))?;
+            getrandom::fill(&mut noise).map_err(Failure::usage)?;
             noise
         }
     };
@@ -143,10 +138,9 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     let (began, total) = (Instant::now(), Some(content.len() as u64));
     let bar = Progress::bytes("storing the file", total);
     let writer = nodes[nodes.len() - 1].files();
-    let put = writer.put(&content[..], FileOptions::default(), |done| {
-        bar.reach(done.bytes, None);
-    });
-    let put = put.await.map_err(|error| Failure::negative(error.to_string()))?;
+    let report = |done: files::Progress| bar.reach(done.bytes, None);
+    let put = writer.put(&content[..], FileOptions::default(), report);
+    let put = put.await.map_err(Failure::negative)?;
     let put_ms = millis(began.elapsed());
     drop(bar);
     say(&format!(
@@ -159,7 +153,7 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     // The first node stays, since it is the bootstrap node of the others.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
     for node in nodes.drain(1..=killed) {
-        // It stops sending first, so that no packet announces its end. This returns false only without QUIC.
+        // The node stops sending before it is dropped, so that its peers are not notified. This returns false only without QUIC.
         let _ = node.silence();
     }
     say(&format!("{killed} nodes were killed without notice"));
@@ -170,10 +164,11 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     let began = Instant::now();
     let bar = Progress::bytes("reading the file", total);
     let (mut copy, reader) = (Vec::new(), nodes[nodes.len() / 2].files());
-    let got = reader.get(put.key, &mut copy, FetchOptions::default(), |done| {
-        bar.reach(done.bytes, None);
-    });
-    match got.await {
+    let report = |done: files::Progress| bar.reach(done.bytes, None);
+    match reader
+        .get(put.key, &mut copy, FetchOptions::default(), report)
+        .await
+    {
         Err(error) => errors.push(format!("the file could not be read back: {error}")),
         Ok(_) if copy != content => errors.push("the file that was read back differs".to_owned()),
         Ok(_) => {}
@@ -214,14 +209,14 @@ fn say(text: &str) {
     }
 }
 
-/// Two test networks on one machine never meet.
+/// The name of the network, which differs between test networks on one machine.
 fn name() -> String {
     format!("testnet-{}", std::process::id())
 }
 
-/// The address of the first node, as an argument of commands.
-fn first(nodes: &[Node]) -> String {
-    nodes[0].local().address.sockets()[0].to_string()
+/// The address of the first node.
+fn first(nodes: &[Node]) -> SocketAddr {
+    nodes[0].local().address.sockets()[0]
 }
 
 async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> {
@@ -235,9 +230,9 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
         }
     };
     let mut nodes = vec![builder(0).spawn().await?];
-    let peer: Peer = first(&nodes).parse().map_err(Failure::usage)?;
+    let peer = first(&nodes);
     let joining = (1..count).map(|number| {
-        let builder = builder(number).bootstrap(peer.clone());
+        let builder = builder(number).bootstrap(peer);
         async move {
             let node = builder.spawn().await?;
             node.joined().await?;

@@ -19,13 +19,9 @@ pub(crate) async fn put(
     options: FileOptions,
     progress: &Progress,
 ) -> Result<StoredFile<QuicAddress>, Failure> {
-    let stored = node
-        .files()
-        .put(source.reader(), options, |done| progress.reach(done.bytes, None))
-        .await;
-    if let Ok(stored) = &stored {
-        source.warn_if_changed(stored.bytes);
-    }
+    let report = |done: kad_node::files::Progress| progress.reach(done.bytes, None);
+    let stored = node.files().put(source.reader(), options, report).await;
+    let stored = stored.inspect(|stored| source.warn_if_changed(stored.bytes));
     stored.map_err(|error| match error {
         PutFileError::Read(error) => source.failed(&error),
         // The fault is in the options, not in this chunk.
@@ -35,8 +31,8 @@ pub(crate) async fn put(
         } => source.into(),
         PutFileError::Chunk { ref source, .. }
         | PutFileError::Parity { ref source, .. }
-        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).about(&error.to_string()),
-        other => Failure::usage(other.to_string()),
+        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).about(&error),
+        other => Failure::usage(other),
     })
 }
 
@@ -46,44 +42,26 @@ pub(crate) async fn get(
     file: &Reference,
     options: FetchOptions,
     mut sink: Sink,
-    progress: &Progress,
 ) -> Result<FetchedFile, Failure> {
+    let progress = Progress::bytes("fetching", None);
     let report = |done: kad_node::files::Progress| progress.reach(done.bytes, done.total);
     if let Some(path) = sink.path().map(Path::to_owned) {
         // `Files::get_to` makes its own partial file.
         drop(sink);
-        let fetched = node.files().get_to(file, path, options, report).await;
-        return fetched.map_err(unfetched);
+        return Ok(node.files().get_to(file, path, options, report).await?);
     }
     let room = sink.room().unwrap_or(u64::MAX);
     let bounded = options.max_bytes(options.max_bytes.min(room));
-    let fetched = node.files().get(file, sink.writer(), bounded, report).await;
+    let fetched = node.files().get(file, &mut sink.writer, bounded, report).await;
     let fetched = fetched.map_err(|error| match error {
         GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
-            unfetched(GetFileError::DiskFull { bytes, room })
+            GetFileError::DiskFull { bytes, room }.into()
         }
         GetFileError::Write(error) => sink.failed(&error),
-        other => unfetched(other),
+        other => other.into(),
     })?;
     sink.finish().await?;
     Ok(fetched)
-}
-
-/// Distinguishes wrong input and local errors, exit status 2, from those of the network.
-pub(crate) fn unfetched(error: GetFileError) -> Failure {
-    match error {
-        GetFileError::TooLarge { .. } => Failure::usage(format!("{error}; raise the limit with --max-bytes")),
-        GetFileError::DiskFull { .. } => {
-            Failure::usage(format!("{error}; make space there, or give another file with -o"))
-        }
-        GetFileError::TinyValues
-        | GetFileError::Target { .. }
-        | GetFileError::Write(_)
-        | GetFileError::Encrypted
-        | GetFileError::WrongSecret
-        | GetFileError::NotEncrypted => Failure::usage(error.to_string()),
-        other => Failure::negative(other.to_string()),
-    }
 }
 
 /// Reports data that was written to a file; empty for standard output.

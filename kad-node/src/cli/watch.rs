@@ -9,13 +9,13 @@ use kad_node::{Change, Node, WatchOptions};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
-use super::client::join_and;
+use super::client::{dht_client, with_own_node};
 use super::mutable::RecordArgs;
 use super::parse::{date, hex, parse_count, parse_duration, until};
-use super::reply::{self, Answer, Failure};
+use super::reply::{self, Answer, CommandResult, Failure};
 use super::untrusted::Untrusted;
 
-/// Characters of a value that a line of text has.
+/// Characters of a value that are printed without `--json`.
 const SHOWN: usize = 120;
 
 #[derive(Debug, Args)]
@@ -39,8 +39,8 @@ pub(crate) struct WatchArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
-    join_and(&args.client.join().await?, async |node| {
+pub(crate) async fn watch(args: WatchArgs) -> CommandResult {
+    with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
         let digits = NodeId::from_bytes(*args.record.public_key.as_bytes());
         tokio::select! {
             answer = print_changes(node, &args) => answer,
@@ -52,12 +52,10 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
     .await
 }
 
-async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure> {
+async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
     let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
-    let options = WatchOptions::default();
-    let options = options
-        .after(args.after)
-        .every(options.soonest.min(args.every), args.every);
+    let options = WatchOptions::default().after(args.after);
+    let options = options.every(options.soonest.min(args.every), args.every);
     let mut watch = node.watch(key, options);
     let (mut changes, mut is_failing) = (0, false);
     while args.count.is_none_or(|count| changes < count) {
@@ -79,7 +77,7 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure>
             None => break,
         }
     }
-    Ok(Answer::new(json!({ "changes": changes }), String::new()))
+    Ok(Answer::json_only(json!({ "changes": changes })))
 }
 
 fn fields(change: &Change) -> Value {

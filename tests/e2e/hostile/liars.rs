@@ -117,7 +117,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
             record(version(OWNER, LIE, now(), &elsewhere)),
         ),
         (
-            "a record whose life is over",
+            "a record that has expired",
             once_right(version(OWNER, LIE, ago, &rules()), ago),
         ),
         (

@@ -42,7 +42,7 @@ async fn silent_and_slow_streams_are_closed() {
                 };
                 tokio::select! {
                     code = reset_code(&mut recv) => code,
-                    () = drip => unreachable!("it drips until it is refused"),
+                    () = drip => unreachable!("it sends single bytes until it is refused"),
                 }
             }));
         }
@@ -101,7 +101,7 @@ async fn peers_that_do_not_read_their_answers_delay_no_other() {
         .collect()
         .await;
     assert!(ends.iter().all(Result::is_ok), "an empty answer");
-    println!("{held} answers that nobody reads were given up");
+    println!("{held} unread answers were abandoned");
     // While all of these wait, an honest request sometimes arrives when the limit is just reached.
     trial.judge_with("unread answers", 1).await;
 }

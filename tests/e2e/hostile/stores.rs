@@ -96,7 +96,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
             RecordError::BadSignature,
         ),
         (
-            "too long a life",
+            "too long a lifetime",
             version(&key(14), 1, now, 8 * DAY, &patient),
             RecordError::BadLifetime,
         ),

@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use comfy_table::Table;
 use kad_node::Crawl;
 use kad_node::crawl::GroupSizes;
 use serde_json::{Value, json};
@@ -11,7 +10,7 @@ use serde_json::{Value, json};
 use crate::cli::parse::{millis, round};
 use crate::cli::reply::table;
 
-/// Address groups in the table; JSON has all that the crawl names.
+/// Address groups in the table; the JSON has all that the crawl reports.
 const SHOWN_GROUPS: usize = 5;
 
 /// Width of the longest bar of the histogram, in characters.
@@ -79,9 +78,8 @@ pub(super) fn text(crawl: &Crawl) -> String {
 
 fn summary(crawl: &Crawl) -> String {
     let mut table = table(&[]);
-    let mut row = |name: &str, value: String| {
-        table.add_row([name.to_owned(), value]);
-    };
+    let each = crawl.requests as f64 / crawl.heard.max(1) as f64;
+    let mut row = |name: &str, value: String| _ = table.add_row([name, &value]);
     row("size of the network", crawl.size.to_string());
     row("nodes found", crawl.heard.to_string());
     row("  reachable", crawl.reachable.to_string());
@@ -92,7 +90,6 @@ fn summary(crawl: &Crawl) -> String {
     if crawl.unknown > 0 {
         row("  unknown", crawl.unknown.to_string());
     }
-    let each = crawl.requests as f64 / crawl.heard.max(1) as f64;
     row("requests", format!("{}, {each:.1} for each node", crawl.requests));
     row("  unanswered", crawl.unanswered.to_string());
     row("duration", format!("{:.2} s", crawl.took.as_secs_f64()));
@@ -106,12 +103,7 @@ fn latency(crawl: &Crawl) -> String {
         let _ = write!(text, "   {name} {:.1} ms", time.as_secs_f64() * 1e3);
     }
     let histogram = crawl.latency.histogram();
-    let most = histogram
-        .iter()
-        .map(|(_, nodes)| *nodes)
-        .max()
-        .unwrap_or(1)
-        .max(1);
+    let most = histogram.iter().map(|(_, nodes)| *nodes).fold(1, usize::max);
     for (bound, nodes) in histogram {
         let bar = "#".repeat((nodes * BAR).div_ceil(most));
         let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", short(bound));
@@ -139,7 +131,7 @@ fn groups(crawl: &Crawl) -> Option<String> {
     if groups.wide.distinct == 0 {
         return None;
     }
-    let mut table: Table = table(&["networks", "nodes"]);
+    let mut table = table(&["networks", "nodes"]);
     if groups.private > 0 {
         table.add_row(["private".to_owned(), groups.private.to_string()]);
     }

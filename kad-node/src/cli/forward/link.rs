@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 #[derive(Debug)]
 pub(super) struct Link<C> {
     held: Mutex<Held<C>>,
-    /// Failed attempts. A task for which this has increased while it waited has waited for such an attempt.
+    /// Failed attempts. If this increases while a task waits for the lock, the task shares that failure.
     failures: AtomicU64,
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   ─►  length:1  target        [HOST:]PORT as text
 //!   ◄─  0                       connected; data follows in both directions
-//!   ◄─  1  length:1  sentence   not connected, with the reason
+//!   ◄─  1  length:1  reason     not connected
 //! ```
 
 use std::io;
@@ -41,24 +41,17 @@ pub(crate) async fn ask(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Target,
 ) -> io::Result<Result<(), String>> {
-    match timeout(ANSWER_WITHIN, exchange(stream, &target.to_string())).await {
-        Ok(answered) => answered,
-        Err(_) => Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            format!("the peer did not answer within {} s", ANSWER_WITHIN.as_secs()),
-        )),
-    }
-}
-
-async fn exchange(
-    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    target: &str,
-) -> io::Result<Result<(), String>> {
-    let mut request = vec![u8::try_from(target.len()).map_err(io::Error::other)?];
-    request.extend(target.as_bytes());
-    stream.write_all(&request).await?;
-    stream.flush().await?;
-    read_answer(stream).await
+    let exchange = async {
+        let target = target.to_string();
+        let length = u8::try_from(target.len()).map_err(io::Error::other)?;
+        stream.write_all(&[&[length], target.as_bytes()].concat()).await?;
+        stream.flush().await?;
+        read_answer(stream).await
+    };
+    timeout(ANSWER_WITHIN, exchange).await.map_err(|_| {
+        let message = format!("the peer did not answer within {} s", ANSWER_WITHIN.as_secs());
+        io::Error::new(io::ErrorKind::TimedOut, message)
+    })?
 }
 
 /// Reads an answer. The inner error is the reason of the peer.
@@ -86,15 +79,18 @@ pub(crate) async fn answer(
     let mut answer = vec![CONNECTED];
     if let Err(why) = connected {
         // A reason with a long host name is cut between two characters.
-        let mut end = why.len().min(MAX_TARGET);
-        while !why.is_char_boundary(end) {
-            end -= 1;
-        }
+        let end = why.floor_char_boundary(MAX_TARGET);
         answer = vec![REFUSED, u8::try_from(end).unwrap_or_default()];
         answer.extend(&why.as_bytes()[..end]);
     }
     stream.write_all(&answer).await?;
     stream.flush().await
+}
+
+/// Sends a negative answer, and ends the stream.
+pub(crate) async fn refuse(stream: &mut (impl AsyncWrite + Unpin), why: &str) -> io::Result<()> {
+    answer(stream, Err(why)).await?;
+    stream.shutdown().await
 }
 
 /// Reads a text of up to 255 bytes.

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::request::{self, CONNECT_WITHIN, REQUEST_WITHIN};
 use super::spec::{Admitted, Target};
-use crate::cli::config::ConfigFile;
+use crate::cli::config::{ConfigFile, given_or};
 use crate::cli::invitation::Invitation;
 use crate::cli::pipe::{Local, splice};
 use crate::cli::reply::Failure;
@@ -48,15 +48,12 @@ impl ForwardArgs {
         !self.allow_forward.is_empty() || !self.from.is_empty()
     }
 
-    /// Takes missing settings from the config file.
-    pub(crate) fn or(mut self, file: &ConfigFile) -> Self {
-        if self.allow_forward.is_empty() {
-            self.allow_forward.clone_from(&file.allow_forward);
+    /// Takes the lists that no flag gives from the config file.
+    pub(crate) fn or(&self, file: &ConfigFile) -> Self {
+        Self {
+            allow_forward: given_or(&self.allow_forward, &file.allow_forward),
+            from: given_or(&self.from, &file.from),
         }
-        if self.from.is_empty() {
-            self.from.clone_from(&file.from);
-        }
-        self
     }
 
     /// Makes an invitation if `--from` names no peer.
@@ -69,20 +66,21 @@ impl ForwardArgs {
         Ok(Some(invitation))
     }
 
-    /// Checks whether a peer may connect.
-    pub(crate) fn admits(&self, peer: NodeId) -> Result<(), NotAdmitted> {
-        let is_named = |from: &Admitted| matches!(from, Admitted::Anyone) || *from == Admitted::Peer(peer);
-        if self.from.iter().any(is_named) {
-            return Ok(());
-        }
+    pub(crate) fn admits(&self, peer: NodeId) -> bool {
+        self.from.contains(&Admitted::Anyone) || self.from.contains(&Admitted::Peer(peer))
+    }
+
+    /// The local message about a peer that is not admitted.
+    pub(crate) fn refusal_warning(&self, peer: NodeId) -> String {
         // Ids and public keys both have 64 hexadecimal digits, and 'kad-node key show' prints both.
-        let key = self.from.iter().find_map(|from| match from {
-            Admitted::Peer(id) if NodeId::from_public_key(&PublicKey::from_bytes(id.to_bytes())) == peer => {
-                Some(*id)
+        for admitted in &self.from {
+            if let Admitted::Peer(key) = admitted
+                && NodeId::from_public_key(&PublicKey::from_bytes(key.to_bytes())) == peer
+            {
+                return format!("{peer} was refused: --from names its public key {key}; give its id, {peer}");
             }
-            _ => None,
-        });
-        Err(NotAdmitted { peer, key })
+        }
+        format!("{peer} was refused: it has no invitation, and --from does not name it")
     }
 
     /// Fails if only ports or only peers are given.
@@ -113,139 +111,112 @@ impl ForwardArgs {
             }
         }
         let listener = node.listen(request::protocol())?;
-        tokio::spawn(serve(listener, Arc::new(self)));
+        let server = Server {
+            policy: self,
+            requests: FairSemaphore::new(MAX_ASKING),
+            refused_requests: FairSemaphore::new(MAX_REFUSED),
+            connections: FairSemaphore::new(MAX_SERVED),
+        };
+        tokio::spawn(Arc::new(server).run(listener));
         Ok(())
     }
 }
 
-/// A peer that is not admitted.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct NotAdmitted {
-    peer: NodeId,
-    /// The public key of the peer, if `--from` has it in place of the id.
-    key: Option<NodeId>,
+/// The message to a peer that is not admitted.
+pub(crate) fn refusal_reason(peer: NodeId) -> String {
+    format!("the peer does not admit this id, {peer}")
 }
 
-impl NotAdmitted {
-    /// The message for this node.
-    pub(crate) fn here(&self) -> String {
-        let Self { peer, key } = self;
-        match key {
-            Some(key) => {
-                format!("{peer} was refused: --from names its public key {key}; give its id, {peer}")
-            }
-            None => format!("{peer} was refused: it has no invitation, and --from does not name it"),
-        }
-    }
-
-    /// The message for the peer.
-    pub(crate) fn there(&self) -> String {
-        format!("the peer does not admit this id, {}", self.peer)
-    }
-}
-
-/// Limits on streams.
-struct Limits {
+struct Server {
+    policy: ForwardArgs,
     requests: Arc<FairSemaphore>,
+    /// Requests of peers that are not admitted have a limit of their own, so that they cannot displace others.
+    refused_requests: Arc<FairSemaphore>,
     connections: Arc<FairSemaphore>,
 }
 
-async fn serve(listener: Listener, allowed: Arc<ForwardArgs>) {
-    let limits = Arc::new(Limits {
-        requests: FairSemaphore::new(MAX_ASKING),
-        connections: FairSemaphore::new(MAX_SERVED),
-    });
-    let not_admitted = Arc::new(Limits {
-        requests: FairSemaphore::new(MAX_REFUSED),
-        connections: limits.connections.clone(),
-    });
-    let mut refused = 0_u64;
-    while let Some(connection) = listener.accept().await {
-        let peer = connection.peer();
-        let Err(why) = allowed.admits(peer) else {
-            tracing::info!(%peer, "a peer forwards to this node");
-            tokio::spawn(serve_connection(connection, allowed.clone(), limits.clone()));
-            continue;
-        };
-        refused += 1;
-        if refused <= LOGGED_REFUSALS || refused.is_power_of_two() {
-            tracing::warn!(refused, "{}", why.here());
-        }
-        // Its first requests are answered with the reason.
-        let refusing = serve_connection(connection, allowed.clone(), not_admitted.clone());
-        tokio::spawn(timeout(REQUEST_WITHIN, refusing));
-    }
-}
-
-async fn serve_connection(connection: Connection, allowed: Arc<ForwardArgs>, limits: Arc<Limits>) {
-    let peer = connection.peer();
-    while let Ok(stream) = connection.accept().await {
-        // New ids cost nothing, so the limits apply to the address of the peer, or of its relay.
-        let at = connection.path().borrow().remote;
-        let source = at.map_or_else(|| Source::of_id(peer), |at| Source::of_host(at.ip()));
-        let Some(request) = limits.requests.take(source) else {
-            tracing::debug!(%peer, "a stream was closed: too many requests at a time");
-            continue;
-        };
-        let (allowed, limits) = (allowed.clone(), limits.clone());
-        tokio::spawn(async move {
-            if let Err(error) = serve_stream(stream, peer, source, &allowed, &limits, request).await {
-                tracing::debug!(%peer, %error, "a forwarded connection failed");
+impl Server {
+    async fn run(self: Arc<Self>, listener: Listener) {
+        let mut refused = 0_u64;
+        while let Some(connection) = listener.accept().await {
+            let peer = connection.peer();
+            if self.policy.admits(peer) {
+                tracing::info!(%peer, "a peer forwards to this node");
+                tokio::spawn(self.clone().serve_connection(connection, self.requests.clone()));
+                continue;
             }
-        });
-    }
-}
-
-async fn serve_stream(
-    mut stream: Stream,
-    peer: NodeId,
-    source: Source,
-    allowed: &ForwardArgs,
-    limits: &Limits,
-    request: Permit,
-) -> io::Result<()> {
-    let asked = timeout(REQUEST_WITHIN, request::read(&mut stream)).await??;
-    let connected = match asked {
-        Ok(target) => connect(&target, peer, source, allowed, limits).await,
-        Err(why) => Err(why),
-    };
-    match connected {
-        Ok((socket, _served)) => {
-            timeout(REQUEST_WITHIN, request::answer(&mut stream, Ok(()))).await??;
-            drop(request);
-            splice(stream, socket, |_| (), |_| ()).await
+            refused += 1;
+            if refused <= LOGGED_REFUSALS || refused.is_power_of_two() {
+                tracing::warn!(refused, "{}", self.policy.refusal_warning(peer));
+            }
+            // Its first requests are answered with the reason.
+            let refusing = self
+                .clone()
+                .serve_connection(connection, self.refused_requests.clone());
+            tokio::spawn(timeout(REQUEST_WITHIN, refusing));
         }
-        Err(why) => {
-            let refusing = async {
-                request::answer(&mut stream, Err(&why)).await?;
-                tokio::io::AsyncWriteExt::shutdown(&mut stream).await
+    }
+
+    async fn serve_connection(self: Arc<Self>, connection: Connection, requests: Arc<FairSemaphore>) {
+        let peer = connection.peer();
+        while let Ok(stream) = connection.accept().await {
+            // New ids cost nothing, so the limits apply to the address of the peer, or of its relay.
+            let remote = connection.path().borrow().remote;
+            let source = remote.map_or_else(|| Source::of_id(peer), |remote| Source::of_host(remote.ip()));
+            let Some(permit) = requests.take(source) else {
+                tracing::debug!(%peer, "a stream was closed: too many requests at a time");
+                continue;
             };
-            timeout(REQUEST_WITHIN, refusing).await?
+            let server = self.clone();
+            tokio::spawn(async move {
+                if let Err(error) = server.serve_stream(stream, peer, source, permit).await {
+                    tracing::debug!(%peer, %error, "a forwarded connection failed");
+                }
+            });
         }
     }
-}
 
-/// Connects to the target, or returns the reason why not, for the peer.
-async fn connect(
-    target: &Target,
-    peer: NodeId,
-    source: Source,
-    allowed: &ForwardArgs,
-    limits: &Limits,
-) -> Result<(Local, Permit), String> {
-    if let Err(why) = allowed.admits(peer) {
-        return Err(why.there());
+    async fn serve_stream(
+        &self,
+        mut stream: Stream,
+        peer: NodeId,
+        source: Source,
+        permit: Permit,
+    ) -> io::Result<()> {
+        let connected = match timeout(REQUEST_WITHIN, request::read(&mut stream)).await?? {
+            Ok(target) => self.connect(&target, peer, source).await,
+            Err(why) => Err(why),
+        };
+        match connected {
+            Ok((socket, _connection_permit)) => {
+                timeout(REQUEST_WITHIN, request::answer(&mut stream, Ok(()))).await??;
+                drop(permit);
+                splice(stream, socket, |_| (), |_| ()).await
+            }
+            Err(why) => timeout(REQUEST_WITHIN, request::refuse(&mut stream, &why)).await?,
+        }
     }
-    if !allowed.allow_forward.iter().any(|may| may.is(target)) {
-        return Err(format!("the peer does not allow forwarding to {target}"));
-    }
-    let Some(permit) = limits.connections.take(source) else {
-        return Err("the peer forwards too many connections; try again later".to_owned());
-    };
-    let dial = TcpStream::connect((target.host(), target.port));
-    match timeout(CONNECT_WITHIN, dial).await {
-        Ok(Ok(socket)) => Ok((Local::new(socket), permit)),
-        Ok(Err(error)) => Err(format!("the peer cannot connect to {target}: {error}")),
-        Err(_) => Err(format!("the peer got no answer from {target}")),
+
+    /// Connects to the target. The error is sent to the peer.
+    async fn connect(
+        &self,
+        target: &Target,
+        peer: NodeId,
+        source: Source,
+    ) -> Result<(Local, Permit), String> {
+        if !self.policy.admits(peer) {
+            return Err(refusal_reason(peer));
+        }
+        if !self.policy.allow_forward.iter().any(|allowed| allowed.is(target)) {
+            return Err(format!("the peer does not allow forwarding to {target}"));
+        }
+        let Some(permit) = self.connections.take(source) else {
+            return Err("the peer forwards too many connections; try again later".to_owned());
+        };
+        match timeout(CONNECT_WITHIN, TcpStream::connect((target.host(), target.port))).await {
+            Ok(Ok(socket)) => Ok((Local::new(socket), permit)),
+            Ok(Err(error)) => Err(format!("the peer cannot connect to {target}: {error}")),
+            Err(_) => Err(format!("the peer got no answer from {target}")),
+        }
     }
 }

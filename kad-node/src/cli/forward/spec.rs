@@ -109,8 +109,7 @@ impl FromStr for Spec {
             }
         };
         let address: IpAddr = match address {
-            None => Ipv4Addr::LOCALHOST.into(),
-            Some("localhost") => Ipv4Addr::LOCALHOST.into(),
+            None | Some("localhost") => Ipv4Addr::LOCALHOST.into(),
             Some(address) => {
                 let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
                 let parsed = bare.unwrap_or(address).parse();
@@ -153,15 +152,13 @@ fn port_of(text: &str, least: u16) -> Option<u16> {
 }
 
 fn host_of(text: &str) -> Result<String, &'static str> {
+    let is_invalid = |byte: u8| !byte.is_ascii_graphic() || b"[]:/@".contains(&byte);
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     match bare {
         Some(address) if address.parse::<std::net::Ipv6Addr>().is_ok() => Ok(address.to_owned()),
         Some(_) => Err("what is in brackets must be an IPv6 address"),
         None if text.is_empty() || text.len() > 253 => Err("the host is missing or too long"),
-        None if text
-            .bytes()
-            .any(|byte| !byte.is_ascii_graphic() || b"[]:/@".contains(&byte)) =>
-        {
+        None if text.bytes().any(is_invalid) => {
             Err("the host must be a name, or an address (IPv6 in brackets)")
         }
         None => Ok(text.to_owned()),

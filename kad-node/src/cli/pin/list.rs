@@ -1,7 +1,6 @@
 //! `pin ls`: what a data directory pins, and how many replicas the network has.
 
 use std::fmt;
-use std::path::Path;
 
 use clap::Args;
 use futures::stream::{self, StreamExt as _};
@@ -11,32 +10,23 @@ use kad_node::{Node, NodeError};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::cli::arguments::{JoinArgs, NetworkArgs};
-use crate::cli::client::join_and;
-use crate::cli::config::ConfigFile;
-use crate::cli::control::{self, NodeArgs, Request};
+use crate::cli::arguments::JoinArgs;
+use crate::cli::client::{dht_client, with_own_node};
+use crate::cli::control::{ControlClient, NodeArgs, Request};
 use crate::cli::parse::{date, until};
 use crate::cli::progress::Progress;
-use crate::cli::reply::{self, Answer, Failure};
+use crate::cli::reply::{self, Answer, CommandResult, Failure};
 
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
 const MAX_CENSUSES: usize = 16;
 
-/// Opens the directory of a node that is not running.
-pub(crate) fn open(data: &Path, network: &NetworkArgs, file: &ConfigFile) -> Result<Holdings, HoldingsError> {
-    Holdings::open(data, &network.name(file), &file.parameters)
-}
-
 impl From<HoldingsError> for Failure {
     fn from(error: HoldingsError) -> Self {
-        let is_elsewhere = matches!(
-            error,
-            HoldingsError::NoRecords { .. } | HoldingsError::Directory(_)
-        );
-        let failure = Self::usage(error.to_string());
-        match is_elsewhere {
-            true => failure.and("give the directory of a node with --data"),
-            false => failure,
+        match error {
+            HoldingsError::NoRecords { .. } | HoldingsError::Directory(_) => {
+                Self::usage(error).and("give the directory of a node with --data")
+            }
+            _ => Self::usage(error),
         }
     }
 }
@@ -53,23 +43,26 @@ pub(crate) struct ListArgs {
     join: JoinArgs,
 }
 
-pub(crate) async fn list(args: ListArgs) -> Result<Answer, Failure> {
+pub(crate) async fn list(args: ListArgs) -> CommandResult {
     let ListArgs { node, join } = args;
-    let file = join.network.config()?;
+    let file = join.network.settings()?;
     let data = node.directory(file.data.as_ref())?;
     let k = usize::from(file.parameters.k);
     // A running node has locked its store.
-    let mut pinned = match control::ask(&data, &Request::Pinned).await {
-        Some(answer) => control::read(answer?)?,
-        None => Pinned::new(&open(&data, &join.network, &file)?.list(UnixTime::system())?, k),
+    let mut pinned = match ControlClient::connect(&data).await {
+        Ok(mut node) => node.query(Request::Pinned).await?,
+        Err(_) => {
+            let holdings = Holdings::open(&data, &file.network, &file.parameters)?;
+            Pinned::new(&holdings.list(UnixTime::system())?, k)
+        }
     };
-    if !join.bootstrap(&file)?.is_empty() {
-        let counted = join_and(&join, async |node| {
-            pinned.count_replicas(node).await?;
-            Ok(Answer::new(json!({}), String::new()))
-        });
+    if join.has_bootstrap()? {
+        let counted = async {
+            let builder = dht_client(&join.settings()?)?;
+            with_own_node(builder, async |node| pinned.count_replicas(node).await).await
+        };
         if let Err(failure) = counted.await {
-            let why = failure.sentence();
+            let why = failure.sentence;
             reply::aside(&format!("warning: replicas are not counted: {why}"));
         }
     }
@@ -79,7 +72,7 @@ pub(crate) async fn list(args: ListArgs) -> Result<Answer, Failure> {
 }
 
 /// The answer to `pin rm`.
-pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> Result<Answer, Failure> {
+pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> CommandResult {
     let Some(Forgotten { records, shared, .. }) = removed else {
         return Err(Failure::negative(format!(
             "{key} is not pinned here; 'kad-node pin ls' lists what is"
@@ -99,7 +92,7 @@ pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> Result<Answer, F
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Pinned {
     pinned: Vec<Row>,
-    /// Number of further ones.
+    /// Number of further entries that are not listed.
     more: u64,
     /// Number of damaged records.
     damaged: u64,
@@ -148,7 +141,7 @@ enum What {
 /// Replicas on other nodes of the records that were counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Copies {
-    /// The number that the network can have.
+    /// The target, or the number of nodes if the network has fewer.
     wanted: usize,
     min: usize,
     median: usize,
@@ -157,14 +150,11 @@ struct Copies {
 }
 
 impl Pinned {
-    /// `k`: the number of replicas of a record in this network.
+    /// `k` is the number of replicas of a record in this network.
     pub(crate) fn new(listing: &Listing, k: usize) -> Self {
+        let rows = listing.holdings.iter().map(|holding| Row::new(holding, k));
         Self {
-            pinned: listing
-                .holdings
-                .iter()
-                .map(|holding| Row::new(holding, k))
-                .collect(),
+            pinned: rows.collect(),
             more: listing.more,
             damaged: listing.damaged,
         }
@@ -227,20 +217,17 @@ impl Copies {
 
 impl Row {
     fn new(holding: &Holding, k: usize) -> Self {
-        let mut class = ReplicaClass::All;
+        let class = match holding.kind {
+            HoldingKind::File { replicas, .. } => replicas,
+            _ => ReplicaClass::All,
+        };
         let what = match holding.kind {
             HoldingKind::File {
-                is_encrypted,
-                code,
-                replicas,
-            } => {
-                class = replicas;
-                let code = code.map(|code| code.to_string());
-                What::File {
-                    encrypted: is_encrypted,
-                    code,
-                }
-            }
+                is_encrypted, code, ..
+            } => What::File {
+                encrypted: is_encrypted,
+                code: code.map(|code| code.to_string()),
+            },
             HoldingKind::Wanted => What::Wanted,
             HoldingKind::Mutable { seq, is_deleted } => What::Mutable {
                 seq,
@@ -284,14 +271,8 @@ impl What {
 
 impl fmt::Display for Pinned {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut table = reply::table(&[
-            "key",
-            "what",
-            "bytes",
-            "records",
-            "expires",
-            "replicas (min / median / max)",
-        ]);
+        let replicas = "replicas (min / median / max)";
+        let mut table = reply::table(&["key", "what", "bytes", "records", "expires", replicas]);
         for row in &self.pinned {
             let records = match row.missing {
                 0 => row.records.to_string(),
@@ -324,16 +305,13 @@ impl fmt::Display for Pinned {
 
 impl fmt::Display for Copies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            wanted,
-            min,
-            median,
-            max,
-            records_counted,
-        } = self;
-        match records_counted {
-            1 => write!(f, "{min} of {wanted}"),
-            _ => write!(f, "{min} / {median} / {max} of {wanted}"),
+        match self.records_counted {
+            1 => write!(f, "{} of {}", self.min, self.wanted),
+            _ => write!(
+                f,
+                "{} / {} / {} of {}",
+                self.min, self.median, self.max, self.wanted
+            ),
         }
     }
 }

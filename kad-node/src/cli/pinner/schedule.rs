@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use kad_core::Key;
 use kad_node::files::pinned::PinnedFile;
 
-/// Between two checks of a complete file. A check only reads the node's own disk, from which records may have expired
-/// while the node was stopped. Files without space are retried as seldom.
+/// Interval between two checks of a complete file. A check only reads the node's own disk, from which records may have expired
+/// while the node was stopped. Files without space are retried at the same interval.
 const CHECK: Duration = Duration::from_secs(6 * 3600);
 
-/// The pause after the first failure; it doubles up to [`LONGEST_PAUSE`].
+/// The retry delay after the first failure; it doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_secs(5);
 
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
@@ -37,7 +37,7 @@ pub(super) struct Schedule {
 #[derive(Debug)]
 struct Entry {
     at: Instant,
-    /// The pause after the next failure.
+    /// The retry delay after the next failure.
     pause: Duration,
     last: Outcome,
 }
@@ -49,7 +49,7 @@ impl Schedule {
         self.files.retain(|key, _| keys.contains(key));
         let is_due = |file: &&PinnedFile| {
             let entry = self.files.get(&file.key);
-            // A complete file that the list does not call complete was unpinned and pinned again.
+            // A complete file that is marked as incomplete in the list was unpinned and pinned again.
             entry.is_none_or(|entry| entry.at <= now || entry.last == Outcome::Complete && !file.is_whole)
         };
         files.iter().filter(is_due).copied().collect()
@@ -59,10 +59,7 @@ impl Schedule {
     pub(super) fn note(&mut self, key: Key, outcome: Outcome, now: Instant) -> bool {
         let before = self.files.remove(&key);
         let is_new = before.as_ref().is_none_or(|before| before.last != outcome);
-        let pause = match (outcome, before) {
-            (Outcome::Failed, Some(before)) => before.pause,
-            _ => FIRST_PAUSE,
-        };
+        let pause = before.map_or(FIRST_PAUSE, |before| before.pause);
         let (wait, pause) = match outcome {
             Outcome::Failed => (pause, (pause * 2).min(LONGEST_PAUSE)),
             Outcome::Complete | Outcome::NoSpace => (CHECK, FIRST_PAUSE),

@@ -1,9 +1,9 @@
 //! The protocol of `connect` and `listen`: data in both directions, and an end-to-end acknowledgement of each output.
 //!
 //! The connecting end opens two streams, which differ in their first byte. The first one carries the data. On the
-//! second one, each end sends an outcome in the format of the answer to a forwarding request: 0, or 1 and a sentence.
+//! second one, each end sends an outcome in the format of the answer to a forwarding request: 0, or 1 and a reason.
 //! The listening end sends its outcome first, then the connecting end, and the listening end closes the stream. So each
-//! end knows that both outputs have taken all data, or fails.
+//! end knows that both outputs have received all data, or fails.
 //!
 //! ```text
 //!   ─► 0  data in both directions
@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{Broken, Ends, copy_both};
-use crate::cli::forward::request::{answer, read_answer};
+use crate::cli::forward::request::{self, answer, read_answer};
 use crate::cli::paths::PathLog;
 use crate::cli::reply::Failure;
 
@@ -49,21 +49,13 @@ impl Streams {
 
     /// At the listening end.
     pub(crate) async fn accept(connection: &Connection) -> io::Result<Self> {
-        let (mut one, mut other) = (connection.accept().await?, connection.accept().await?);
-        match (one.read_u8().await?, other.read_u8().await?) {
-            (BYTES, OUTCOMES) => Ok(Self {
-                bytes: one,
-                outcomes: other,
-            }),
-            (OUTCOMES, BYTES) => Ok(Self {
-                bytes: other,
-                outcomes: one,
-            }),
-            _ => Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the peer uses another protocol for pipes",
-            )),
+        let (mut bytes, mut outcomes) = (connection.accept().await?, connection.accept().await?);
+        match (bytes.read_u8().await?, outcomes.read_u8().await?) {
+            (BYTES, OUTCOMES) => {}
+            (OUTCOMES, BYTES) => std::mem::swap(&mut bytes, &mut outcomes),
+            _ => return Err(io::Error::other("the peer uses another protocol for pipes")),
         }
+        Ok(Self { bytes, outcomes })
     }
 }
 
@@ -71,8 +63,7 @@ impl Streams {
 pub(crate) async fn refuse(connection: Connection, why: &str) {
     let refusing = async {
         let mut streams = Streams::accept(&connection).await?;
-        answer(&mut streams.outcomes, Err(why)).await?;
-        streams.outcomes.shutdown().await?;
+        request::refuse(&mut streams.outcomes, why).await?;
         connection.close().await;
         Ok::<_, io::Error>(())
     };
@@ -80,11 +71,11 @@ pub(crate) async fn refuse(connection: Connection, why: &str) {
     let _ = timeout(REASON_WITHIN, refusing).await;
 }
 
-/// Copies in both directions until both ends know that both outputs have taken all data. `is_dialled`: this is the
+/// Copies in both directions until both ends know that both outputs have received all data. `is_dialled`: this is the
 /// connecting end.
 ///
 /// # Errors
-/// If one of the outputs has not taken all data, or this is unknown. The other end fails too.
+/// If one of the outputs has not received all data, or this is unknown. The other end fails too.
 pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
     streams: Streams<S>,
     ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
@@ -117,11 +108,7 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
             Ok(()) => {}
             Err(Broken::Here { failure, there }) => {
                 // The connection is closed once the peer has received the reason.
-                let saying = async {
-                    answer(&mut sender, Err(&there)).await?;
-                    sender.shutdown().await
-                };
-                let _ = timeout(REASON_WITHIN, saying).await;
+                let _ = timeout(REASON_WITHIN, request::refuse(&mut sender, &there)).await;
                 return Err(failure);
             }
             Err(Broken::There(failure)) => {
@@ -134,15 +121,13 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
             }
         }
         if !is_dialled {
-            answer(&mut sender, Ok(()))
-                .await
-                .map_err(|error| unknown(&error))?;
+            answer(&mut sender, Ok(())).await.map_err(unknown)?;
         }
         match received {
             Some(received) => received,
             None => taken(outcome.await)?,
         }
-        .map_err(|error| unknown(&error))?;
+        .map_err(unknown)?;
     }
     let ending = async {
         if is_dialled {
@@ -159,7 +144,7 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
     Ok(())
 }
 
-/// Whether the output of the peer has taken all data. The inner error: its outcome has not arrived.
+/// Checks the outcome that the peer has sent. The inner error means that none has arrived.
 ///
 /// # Errors
 /// With the reason of the peer.
@@ -171,7 +156,7 @@ fn taken(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Fail
     }
 }
 
-fn unknown(error: &io::Error) -> Failure {
+fn unknown(error: io::Error) -> Failure {
     Failure::negative(format!(
         "the connection ended before the peer had confirmed that all data arrived: {error}"
     ))

@@ -2,12 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use kad_core::UnixTime;
 use kad_node::Node;
 use kad_node::files::{FileOptions, tree::MAX_CHUNK};
 use serde_json::{Value, json};
 
-use crate::cli::lists::{self, ItemReporter};
+use crate::cli::lists::{self, ItemReporter, Line};
 use crate::cli::progress::Progress;
 use crate::cli::reply::{Failure, with_expiry};
 use crate::cli::streams::Source;
@@ -16,7 +15,7 @@ use crate::cli::transfer;
 /// Small files that are held in memory and stored together.
 const MAX_SMALL: usize = 4096;
 
-/// Their bytes: 250 files of the largest size.
+/// Limit on their total size in bytes: 250 files of the largest size.
 const MAX_SMALL_BYTES: usize = 16 << 20;
 
 /// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
@@ -28,18 +27,14 @@ pub(super) async fn files(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Ve
         return Ok(names);
     };
     let lines = lists::read(list, |line| Ok(lists::name(line))).await?;
-    let mut files = Vec::with_capacity(lines.len());
-    for line in lines {
-        check(&line.item).await.map_err(|failure| {
-            let (list, why) = (list.display(), failure.sentence());
-            Failure::usage(format!("line {} of {list}: {why}", line.number))
-        })?;
-        files.push(line.item);
+    for Line { number, item } in &lines {
+        let located = |why| Failure::usage(format!("line {number} of {}: {why}", list.display()));
+        check(item).await.map_err(|failure| located(failure.sentence))?;
     }
-    Ok(files)
+    Ok(lines.into_iter().map(|line| line.item).collect())
 }
 
-/// Opens files, but no pipes, whose writers would lose their data.
+/// Checks that a file can be opened. Pipes are not opened, because their writers would lose data.
 async fn check(name: &Path) -> Result<(), Failure> {
     if name == Path::new("-") {
         return Err(Failure::usage(
@@ -50,11 +45,6 @@ async fn check(name: &Path) -> Result<(), Failure> {
         Ok(about) if !about.is_file() && !about.is_dir() => Ok(()),
         _ => Source::open(name).await.map(drop),
     }
-}
-
-struct Small {
-    name: PathBuf,
-    value: Vec<u8>,
 }
 
 /// Stores files, and reports each. Sizes are known only after reading: pipes and files in `/proc` have none, and others
@@ -80,15 +70,16 @@ pub(super) async fn put(
             Ok((source, Some(value))) if !options.encrypt => {
                 source.warn_if_changed(value.len() as u64);
                 bytes += value.len();
-                small.push(Small { name, value });
+                small.push((name, value));
             }
             Ok((source, _)) => match transfer::put(node, source, options, &Progress::hidden()).await {
                 Ok(stored) => {
                     let reference = stored.reference().reveal();
-                    let mut fields = fields(&name, &reference, stored.copies_min, stored.expires);
-                    fields["bytes"] = json!(stored.bytes);
-                    fields["chunks"] = json!(stored.chunks);
-                    reporter.good(&fields, lists::line(&reference, &name));
+                    let fields = fields(&name, &reference, stored.bytes, stored.chunks, stored.copies_min);
+                    reporter.good(
+                        &with_expiry(fields, stored.expires),
+                        lists::line(&reference, &name),
+                    );
                 }
                 Err(failure) => failed(reporter, &name, &failure),
             },
@@ -105,24 +96,19 @@ pub(super) async fn put(
 /// Stores files of one record each.
 async fn put_small(
     node: &Node,
-    small: Vec<Small>,
+    small: Vec<(PathBuf, Vec<u8>)>,
     options: FileOptions,
     reporter: &mut ItemReporter,
 ) -> Result<(), Failure> {
-    let (names, values): (Vec<_>, Vec<_>) = small.into_iter().map(|small| (small.name, small.value)).unzip();
+    let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
     let sizes: Vec<usize> = values.iter().map(Vec::len).collect();
     let putting = node.put_many(values, options.put, |one| {
-        let index = usize::try_from(one.position).unwrap_or(usize::MAX);
-        let (Some(name), Some(size)) = (names.get(index), sizes.get(index)) else {
-            return;
-        };
+        let (name, size) = (&names[one.position as usize], sizes[one.position as usize]);
         match one.outcome {
             Ok(stored) => {
                 let key = stored.key.to_string();
-                let mut fields = fields(name, &key, stored.copies(), stored.expires);
-                fields["bytes"] = json!(size);
-                fields["chunks"] = json!(1);
-                reporter.good(&fields, lists::line(&key, name));
+                let fields = fields(name, &key, size as u64, 1, stored.copies());
+                reporter.good(&with_expiry(fields, stored.expires), lists::line(&key, name));
             }
             Err(error) => failed(reporter, name, &error.into()),
         }
@@ -136,17 +122,14 @@ fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
     reporter.bad(json!({ "file": name }), &name, failure);
 }
 
-fn fields(name: &Path, reference: &str, copies: usize, expires: UnixTime) -> Value {
-    let (key, secret) = match reference.split_once('#') {
-        Some((key, secret)) => (key, Some(secret)),
-        None => (reference, None),
-    };
-    let fields = json!({
+fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) -> Value {
+    json!({
         "file": name.display().to_string(),
-        "key": key,
+        "key": reference.split('#').next(),
         "reference": reference,
-        "encrypted": secret.is_some(),
+        "encrypted": reference.contains('#'),
+        "bytes": bytes,
+        "chunks": chunks,
         "copies": copies,
-    });
-    with_expiry(fields, expires)
+    })
 }

@@ -7,11 +7,12 @@ use kad_node::Node;
 use serde_json::json;
 
 use crate::cli::bootstrap::MAINLINE_PREFIX;
+use crate::cli::config::{ConfigFile, Role, given_or};
 use crate::cli::reply;
 use crate::cli::status::role_name;
 
-/// `is_in_mainline` says whether the node stores its peer record in the Mainline DHT while it is a server.
-pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr], is_in_mainline: bool) {
+pub(super) fn announce(node: &Node, settings: &ConfigFile) {
+    let network = &settings.network;
     let (id, network_id) = (node.id(), node.network());
     let sockets = node.local().address.sockets();
     // The default of the builder.
@@ -19,11 +20,7 @@ pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr], is_in_
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     ];
-    let requested = if listen.is_empty() {
-        &everywhere[..]
-    } else {
-        listen
-    };
+    let requested = &given_or(&settings.listen, &everywhere);
     let texts = |addresses: Vec<SocketAddr>| addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
     let listen = texts(bound(requested, sockets));
     let addresses = texts(reachable(requested, sockets, &own_addresses()));
@@ -40,7 +37,8 @@ pub(super) fn announce(node: &Node, network: &str, listen: &[SocketAddr], is_in_
         "network_id": network_id.to_string(),
         "role": role_name(node),
     });
-    if is_in_mainline {
+    // In server mode, such a node stores its peer record in the Mainline DHT.
+    if settings.mainline && settings.peer_record && settings.role != Role::Client {
         let bootstrap = format!("{MAINLINE_PREFIX}{}", node.keypair().public());
         text += &format!("\njoin it  --bootstrap {bootstrap}");
         fields["bootstrap"] = bootstrap.into();

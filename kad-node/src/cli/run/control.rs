@@ -1,4 +1,4 @@
-//! Answers the commands that reach this node through the socket in its data directory. Only the owner can open it.
+//! The server side of the control socket, which answers the requests of other commands.
 
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,18 +8,17 @@ use std::time::Duration;
 
 use kad_core::{Key, NodeId};
 use serde_json::json;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cli::arguments::Membership;
-use crate::cli::control::{NEW_SOCKET, Request, SOCKET};
+use crate::cli::arguments::{Membership, NetworkArgs};
+use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
 use crate::cli::parse::parse_key;
 use crate::cli::pin::list::{Pinned, unpinned};
-use crate::cli::pinner::Pins;
+use crate::cli::pinner::Pinner;
 use crate::cli::proxy;
-use crate::cli::reply::{Answer, Failure};
+use crate::cli::reply::{Answer, CommandResult, Failure};
 use crate::cli::status::Running;
 
 /// Limit on a request in bytes: twice the longest list of keys.
@@ -28,17 +27,16 @@ const MAX_REQUEST: u64 = 512 << 10;
 /// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
 const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Commands whose requests this node sends at a time. Full: a further one fails.
+/// Commands whose requests this node sends at a time. Further ones fail.
 const MAX_PROXIES: usize = 128;
 
-/// What commands can ask of a running node.
 pub(super) struct Control {
     pub(super) running: Running,
-    pub(super) membership: Membership,
+    pub(super) network: NetworkArgs,
     /// Number of replicas of a record.
     pub(super) k: usize,
     /// `None` if the list of pinned files is damaged.
-    pub(super) pins: Option<Arc<Pins>>,
+    pub(super) pinner: Option<Arc<Pinner>>,
 }
 
 impl Control {
@@ -69,10 +67,7 @@ impl Control {
     }
 
     async fn answer(&self, mut stream: UnixStream, proxies: &mut JoinSet<()>) -> io::Result<()> {
-        let mut line = Vec::new();
-        let (reader, mut writer) = stream.split();
-        let mut reader = BufReader::new(reader.take(MAX_REQUEST));
-        timeout(TRANSFER_WITHIN, reader.read_until(b'\n', &mut line)).await??;
+        let line = timeout(TRANSFER_WITHIN, read_line(&mut stream, MAX_REQUEST)).await??;
         while proxies.try_join_next().is_some() {}
         let mut command = None;
         let answer = match serde_json::from_slice(&line) {
@@ -86,35 +81,35 @@ impl Control {
             Ok(request) => self.respond(request).await,
             Err(_) => Err(Failure::usage("the running node has another version; restart it")),
         };
-        let mut answer = serde_json::to_vec(&answer)?;
-        answer.push(b'\n');
-        timeout(TRANSFER_WITHIN, writer.write_all(&answer)).await??;
+        timeout(TRANSFER_WITHIN, write_line(&mut stream, &answer)).await??;
         if let Some(command) = command {
             proxies.spawn(proxy::serve(self.running.node.clone(), command, stream));
         }
         Ok(())
     }
 
-    async fn respond(&self, request: Request) -> Result<Answer, Failure> {
+    async fn respond(&self, request: Request) -> CommandResult {
         let node = &self.running.node;
         let key = |text: &String| parse_key(text).map_err(Failure::usage);
-        let pins = || {
+        let pinner = || {
             let damaged = "the list of pinned files is damaged; the log of the node says what to do";
-            self.pins.as_ref().ok_or_else(|| Failure::usage(damaged))
+            self.pinner.as_ref().ok_or_else(|| Failure::usage(damaged))
         };
-        let data = |fields| Answer::new(fields, String::new());
         match request {
             Request::Status => Ok(self.running.status().await?),
             Request::Peers => Ok(self.running.peers().await?),
-            Request::Join | Request::Proxy(_) => Ok(data(json!(self.membership.through(node).await?))),
+            Request::Join | Request::Proxy(_) => {
+                let membership = Membership::of(node, self.network.clone()).await?;
+                Ok(Answer::json_only(json!(membership)))
+            }
             Request::Pinned => {
-                let wanted = pins()?.files().keys();
+                let wanted = pinner()?.files().keys();
                 let listing = node.files().pinned(wanted).await?;
-                Ok(data(json!(Pinned::new(&listing, self.k))))
+                Ok(Answer::json_only(json!(Pinned::new(&listing, self.k))))
             }
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;
-                let added = pins()?.add(keys)?;
+                let added = pinner()?.add(keys)?;
                 let text = format!(
                     "newly pinned: {added}; the running node looks for the files now, and 'kad-node pin ls' shows whether it has them"
                 );
@@ -122,7 +117,7 @@ impl Control {
             }
             Request::Unpin(text) => {
                 let key = key(&text)?;
-                unpinned(key, pins()?.remove(node, key).await?)
+                unpinned(key, pinner()?.remove(key).await?)
             }
         }
     }

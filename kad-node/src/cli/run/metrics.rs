@@ -1,6 +1,5 @@
 //! `--metrics`: counters of the node for Prometheus, over HTTP.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ pub(super) async fn serve(listener: TcpListener, running: Running) {
     }
 }
 
-async fn respond(request: Request<Incoming>, running: &Running) -> Result<Response<String>, Infallible> {
+async fn respond(request: Request<Incoming>, running: &Running) -> hyper::http::Result<Response<String>> {
     let (status, body) = match request.uri().path() {
         "/metrics" => match text(running).await {
             Ok(text) => (StatusCode::OK, text),
@@ -77,12 +76,8 @@ async fn respond(request: Request<Incoming>, running: &Running) -> Result<Respon
         },
         _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".to_owned()),
     };
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, FORMAT.parse().expect("it is printable"));
-    Ok(response)
+    let response = Response::builder().status(status);
+    response.header(CONTENT_TYPE, FORMAT).body(body)
 }
 
 /// All metrics. Names that end in `_total` are counters since the start, the others are gauges.
@@ -139,10 +134,7 @@ async fn text(running: &Running) -> Result<String, NodeError> {
             let _ = writeln!(text, "{}{name} {value}", head(name, help));
         }
     }
-    text.push_str(&head(
-        "kad_records_refused_total",
-        "Refused records of peers, by reason",
-    ));
+    text += &head("kad_records_refused_total", "Refused records of peers, by reason");
     for (reason, count) in core.refused.by_name() {
         let _ = writeln!(text, "kad_records_refused_total{{reason=\"{reason}\"}} {count}");
     }

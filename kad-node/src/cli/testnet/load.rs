@@ -29,16 +29,11 @@ pub(super) struct Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            count,
-            failed,
-            p50_ms,
-            p99_ms,
-        } = self;
+        let (count, p50, p99) = (self.count, self.p50_ms, self.p99_ms);
+        let correct = count - self.failed;
         write!(
             f,
-            "{} of {count} correct, p50 {p50_ms:.0} ms, p99 {p99_ms:.0} ms",
-            count - failed
+            "{correct} of {count} correct, p50 {p50:.0} ms, p99 {p99:.0} ms"
         )
     }
 }
@@ -59,13 +54,11 @@ pub(super) async fn lookups(nodes: &[Node], count: usize) -> Summary {
 /// Stores `count` values, and then reads them at other nodes.
 pub(super) async fn puts_then_gets(nodes: &[Node], count: usize) -> (Summary, Summary) {
     let puts = measure(count, CONCURRENCY, &|number| put(nodes, number)).await;
-    (
-        puts,
-        measure(count, CONCURRENCY, &|number| get(nodes, number)).await,
-    )
+    let gets = measure(count, CONCURRENCY, &|number| get(nodes, number)).await;
+    (puts, gets)
 }
 
-/// Stores `count` new values while it reads those of [`puts_then_gets`], so that both meet nodes that have just died.
+/// Stores `count` new values while it reads those of [`puts_then_gets`], so that both run into freshly killed nodes.
 pub(super) async fn puts_among_gets(nodes: &[Node], count: usize) -> (Summary, Summary) {
     let (put, get) = (|number| put(nodes, count + number), |number| get(nodes, number));
     tokio::join!(

@@ -72,7 +72,7 @@ fn ends<I>(input: I, output: &Disk, is_terminal: bool) -> Ends<I, Disk> {
 }
 
 fn error(outcome: Result<(), Failure>) -> String {
-    outcome.unwrap_err().sentence().to_owned()
+    outcome.unwrap_err().sentence
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,7 +80,7 @@ async fn both_ends_succeed_once_both_outputs_have_all_data() {
     let [ours, theirs] = streams();
     let (near, far) = (Disk::with_room(100_000), Disk::with_room(100_000));
     let (question, answer) = (vec![1; 90_000], vec![2; 70_000]);
-    let path_log = PathLog::silent();
+    let path_log = PathLog::new(Instant::now().into_std());
     let (ours, theirs) = tokio::join!(
         exchange(ours, ends(&question[..], &near, false), true, &path_log),
         exchange(theirs, ends(&answer[..], &far, false), false, &path_log),
@@ -101,7 +101,7 @@ async fn a_terminal_ends_with_the_input_of_the_peer_and_other_inputs_do_not() {
             let _ = says.write_all(b"late").await;
         });
         let began = Instant::now();
-        let path_log = PathLog::silent();
+        let path_log = PathLog::new(Instant::now().into_std());
         let (one, other) = tokio::join!(
             exchange(one, ends(&b"photos"[..], &near, false), is_dialled, &path_log),
             exchange(other, ends(silent, &far, is_terminal), !is_dialled, &path_log),
@@ -120,7 +120,7 @@ async fn a_full_output_fails_both_ends_with_the_reason() {
         for full in [0, 50_000, 89_999] {
             let [one, other] = streams();
             let (near, far) = (Disk::with_room(0), Disk::with_room(full));
-            let path_log = PathLog::silent();
+            let path_log = PathLog::new(Instant::now().into_std());
             let (one, other) = tokio::join!(
                 exchange(one, ends(&[7; 90_000][..], &near, false), is_dialled, &path_log),
                 exchange(other, ends(&b""[..], &far, false), !is_dialled, &path_log),
@@ -141,7 +141,7 @@ async fn a_missing_acknowledgement_is_an_error_even_if_all_data_has_arrived() {
     for is_dialled in [true, false] {
         let [one, other] = streams();
         let output = Disk::with_room(100);
-        let path_log = PathLog::silent();
+        let path_log = PathLog::new(Instant::now().into_std());
         let vanishing = async {
             let Streams { mut bytes, outcomes } = other;
             bytes.write_all(b"everything").await.unwrap();
