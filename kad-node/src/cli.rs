@@ -1,4 +1,4 @@
-//! The command line. Each command uses the library as other applications do, and returns an [`Answer`] or a
+//! The command line. Each command uses the library as other applications do, and returns an [`Output`] or a
 //! [`Failure`].
 
 mod arguments;
@@ -47,15 +47,15 @@ use serde_json::json;
 
 use self::control::Request;
 use self::log::Log;
-use self::reply::{Answer, CommandResult, Failure};
-use self::signals::Stop;
+use self::reply::{CommandResult, Failure, Output};
+use self::signals::Signals;
 
 /// Run a Kademlia node, store and fetch data, and connect to other nodes
 #[derive(Debug, Parser)]
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
-    style: reply::Style,
+    flags: reply::GlobalFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -160,7 +160,7 @@ enum Command {
     /// Connect to a peer by its id, also through NATs, and exchange standard input and output
     Connect(connect::ConnectArgs),
     /// Forward local TCP ports to a peer, like `ssh -L`
-    Forward(forward::ForwardingArgs),
+    Forward(forward::ForwardArgs),
     /// Crawl the network and report its size, latency and dead contacts
     Crawl(crawl::Args),
     /// Print a completion script for a shell
@@ -177,9 +177,9 @@ pub(crate) fn main() -> ExitCode {
     let matches = command().try_get_matches();
     let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
-        Err(error) => return misused(&error),
+        Err(error) => return print_clap_error(&error),
     };
-    reply::set_style(cli.style);
+    reply::set_flags(cli.flags);
     // These commands write the peer's data to standard output.
     let is_pipe = matches!(cli.command, Command::Listen(_) | Command::Connect(_));
     reply::finish(cli.command.execute(), is_pipe)
@@ -208,7 +208,7 @@ impl Command {
         // Daemons start their own log.
         let _log = match &self {
             Self::Run(_) | Self::Keep(_) | Self::Pin(pin::Command::Add(_)) => None,
-            _ => Log::of_client()?,
+            _ => Log::for_client()?,
         };
         match self {
             Self::Key(command) => key::execute(command),
@@ -243,7 +243,7 @@ impl Command {
 
 /// Runs a command until it ends, or until SIGINT, SIGTERM or SIGHUP cancels it.
 fn interruptible(command: impl Future<Output = CommandResult>) -> CommandResult {
-    block_on(async { Stop::new()?.interruptible(command).await })
+    block_on(async { Signals::new()?.interruptible(command).await })
 }
 
 fn block_on(command: impl Future<Output = CommandResult>) -> CommandResult {
@@ -263,24 +263,24 @@ fn block_on_boxed(command: LocalBoxFuture<'_, CommandResult>) -> CommandResult {
 }
 
 /// Prints a usage error, the help or the version. With `--json`, an error is also printed as JSON.
-fn misused(error: &clap::Error) -> ExitCode {
+fn print_clap_error(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
         let first = text.split("\n\n").next().unwrap_or(&text);
-        let sentence = first.strip_prefix("error: ").unwrap_or(first);
-        let words: Vec<&str> = sentence.split_whitespace().collect();
-        reply::line(json!({ "error": words.join(" ") }).to_string());
+        let message = first.strip_prefix("error: ").unwrap_or(first);
+        let words: Vec<&str> = message.split_whitespace().collect();
+        reply::print_line(json!({ "error": words.join(" ") }).to_string());
     }
     // A failure could be reported nowhere else.
     let _ = error.print();
-    ExitCode::from(if error.use_stderr() { reply::USAGE } else { 0 })
+    ExitCode::from(if error.use_stderr() { reply::EXIT_USAGE } else { 0 })
 }
 
-fn completions(shell: clap_complete::Shell) -> Answer {
+fn completions(shell: clap_complete::Shell) -> Output {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "kad-node", &mut script);
     let script = String::from_utf8_lossy(&script);
-    Answer::new(
+    Output::new(
         json!({ "shell": shell.to_string(), "script": script }),
         script.trim_end().to_owned(),
     )

@@ -33,7 +33,7 @@ const OWNERS: u8 = 5;
 /// Seconds between two republications, and the median of the sessions.
 const REPUBLISH: f64 = 60.0;
 /// Seconds until a killed node is restarted.
-const AWAY: std::ops::Range<f64> = 3.0..15.0;
+const DOWNTIME: std::ops::Range<f64> = 3.0..15.0;
 
 const CONFIG: &str = "\
 [parameters]
@@ -45,9 +45,9 @@ republish = \"60s\"
 ";
 
 /// SplitMix64, so that every run kills the same nodes.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn share(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -62,12 +62,12 @@ impl Dice {
     }
 
     fn absence(&mut self) -> Duration {
-        Duration::from_secs_f64(AWAY.start + self.share() * (AWAY.end - AWAY.start))
+        Duration::from_secs_f64(DOWNTIME.start + self.share() * (DOWNTIME.end - DOWNTIME.start))
     }
 }
 
 /// A daemon that is killed and restarted with the same data directory.
-struct Place {
+struct Member {
     disk: PathBuf,
     daemon: Option<Daemon>,
     /// When it is killed or restarted next.
@@ -78,8 +78,8 @@ struct Place {
 
 struct Network {
     config: PathBuf,
-    places: Vec<Place>,
-    dice: Dice,
+    members: Vec<Member>,
+    rng: Rng,
     kills: usize,
     short: usize,
     /// Repair traffic in bytes of earlier sessions.
@@ -92,8 +92,8 @@ impl Network {
         std::fs::write(&config, CONFIG).unwrap();
         let mut network = Self {
             config,
-            places: Vec::new(),
-            dice: Dice(7),
+            members: Vec::new(),
+            rng: Rng(7),
             kills: 0,
             short: 0,
             repaired: 0,
@@ -102,9 +102,9 @@ impl Network {
             let disk = directory.join(number.to_string());
             let mut daemon = network.start(&disk);
             if number > 0 {
-                daemon.logs("joined the network");
+                daemon.wait_for_log("joined the network");
             }
-            network.places.push(Place {
+            network.members.push(Member {
                 disk,
                 daemon: Some(daemon),
                 next: Instant::now(),
@@ -121,7 +121,7 @@ impl Network {
             "--report=1s".to_owned(),
         ];
         arguments.extend(
-            self.doors()
+            self.entry_points()
                 .take(3)
                 .map(|address| format!("--bootstrap={address}")),
         );
@@ -129,71 +129,74 @@ impl Network {
     }
 
     /// The addresses of running daemons.
-    fn doors(&self) -> impl Iterator<Item = String> + '_ {
-        let running = self.places.iter().filter_map(|place| place.daemon.as_ref());
+    fn entry_points(&self) -> impl Iterator<Item = String> + '_ {
+        let running = self.members.iter().filter_map(|member| member.daemon.as_ref());
         running.map(|daemon| daemon.address.clone())
     }
 
     fn schedule(&mut self) {
         let now = Instant::now();
-        for place in &mut self.places {
-            place.next = now + self.dice.session();
+        for member in &mut self.members {
+            member.next = now + self.rng.session();
         }
     }
 
     /// Kills and restarts daemons that are due.
-    fn turn(&mut self) {
-        for number in 0..self.places.len() {
-            if self.places[number].next > Instant::now() {
+    fn tick(&mut self) {
+        for number in 0..self.members.len() {
+            if self.members[number].next > Instant::now() {
                 continue;
             }
-            if self.places[number].daemon.is_some() {
+            if self.members[number].daemon.is_some() {
                 self.note_repair(number);
-                let place = &mut self.places[number];
-                place.daemon.take().unwrap().kill();
-                place.next = Instant::now() + self.dice.absence();
-                self.repaired += std::mem::take(&mut place.reported);
+                let member = &mut self.members[number];
+                member.daemon.take().unwrap().kill();
+                member.next = Instant::now() + self.rng.absence();
+                self.repaired += std::mem::take(&mut member.reported);
                 self.kills += 1;
             } else {
-                let daemon = self.start(&self.places[number].disk);
-                let session = self.dice.session();
+                let daemon = self.start(&self.members[number].disk);
+                let session = self.rng.session();
                 self.short += usize::from(session.as_secs_f64() < REPUBLISH);
-                let place = &mut self.places[number];
-                place.daemon = Some(daemon);
-                place.next = Instant::now() + session;
+                let member = &mut self.members[number];
+                member.daemon = Some(daemon);
+                member.next = Instant::now() + session;
             }
         }
     }
 
     fn note_repair(&mut self, number: usize) {
-        let place = &mut self.places[number];
-        if let Some(report) = place.daemon.as_mut().and_then(Daemon::last_report) {
-            place.reported = report["repair_bytes"].as_u64().unwrap();
+        let member = &mut self.members[number];
+        if let Some(report) = member.daemon.as_mut().and_then(Daemon::last_report) {
+            member.reported = report["repair_bytes"].as_u64().unwrap();
         }
     }
 
     /// Repair traffic of all daemons in bytes.
     fn repair_bytes(&mut self) -> u64 {
-        (0..self.places.len()).for_each(|number| self.note_repair(number));
-        self.repaired + self.places.iter().map(|place| place.reported).sum::<u64>()
+        (0..self.members.len()).for_each(|number| self.note_repair(number));
+        self.repaired + self.members.iter().map(|member| member.reported).sum::<u64>()
     }
 
     /// Bytes of records on running daemons, from their next reports.
     fn stored_bytes(&mut self) -> u64 {
-        let running = self.places.iter_mut().filter_map(|place| place.daemon.as_mut());
+        let running = self
+            .members
+            .iter_mut()
+            .filter_map(|member| member.daemon.as_mut());
         let bytes = running.map(|daemon| daemon.next_report()["record_bytes"].as_u64().unwrap());
         bytes.sum()
     }
 }
 
-async fn client(doors: Vec<String>) -> Node {
+async fn client(entry_points: Vec<String>) -> Node {
     let parameters = Parameters {
         k: K,
         ..Parameters::default()
     };
     let mut builder = Node::builder().parameters(parameters).role(RoleChoice::Client);
-    for door in doors {
-        builder = builder.bootstrap(door.parse::<Peer>().unwrap());
+    for entry_point in entry_points {
+        builder = builder.bootstrap(entry_point.parse::<Peer>().unwrap());
     }
     let node = builder.spawn().await.unwrap();
     tokio::time::timeout(DEADLINE, node.joined())
@@ -235,12 +238,12 @@ async fn reads_back(node: &Node, number: u64, key: Key) -> bool {
 }
 
 /// A mutable record with one writer.
-struct Story {
+struct MutableRecord {
     owner: Keypair,
     history: Arc<History>,
 }
 
-impl Story {
+impl MutableRecord {
     fn new(number: u8) -> Self {
         Self {
             owner: Keypair::from_secret(&[number; 32]),
@@ -253,7 +256,7 @@ impl Story {
     }
 
     /// Reads it through all clients until they agree, and returns violated guarantees.
-    async fn ending(&self, nodes: &[Node]) {
+    async fn check_final_state(&self, nodes: &[Node]) {
         let clients: Vec<_> = (10..)
             .zip(nodes)
             .map(|(number, node)| self.client(number, node))
@@ -290,8 +293,8 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
     let directory = tempfile::tempdir().unwrap();
     let mut network = Network::new(directory.path());
     let (writer, reader) = (
-        client(network.doors().collect()).await,
-        client(network.doors().collect()).await,
+        client(network.entry_points().collect()).await,
+        client(network.entry_points().collect()).await,
     );
     let mut files = BTreeMap::new();
     for number in 0..FILES {
@@ -309,32 +312,32 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         let over = over.clone();
         move || {
             while !over.load(Ordering::Relaxed) {
-                network.turn();
+                network.tick();
                 // The pace of the churn, not a synchronisation.
                 thread::sleep(Duration::from_millis(50));
             }
             network
         }
     });
-    let stories: Vec<Story> = (1..=OWNERS).map(Story::new).collect();
+    let mutables: Vec<MutableRecord> = (1..=OWNERS).map(MutableRecord::new).collect();
     let end = Instant::now() + Duration::from_secs(seconds);
     let (mut round, mut tried) = (0, FILES);
     while Instant::now() < end {
         round += 1;
         // Every tenth version deletes.
-        let write = async |story: &Story| match round % 10 {
-            0 => story.client(0, &writer).delete(round).await,
+        let write = async |mutable: &MutableRecord| match round % 10 {
+            0 => mutable.client(0, &writer).delete(round).await,
             _ => {
-                story
+                mutable
                     .client(0, &writer)
                     .write(round, &format!("version {round}"))
                     .await
             }
         };
-        let writes = stories.iter().map(write);
-        let reads = stories
+        let writes = mutables.iter().map(write);
+        let reads = mutables
             .iter()
-            .map(async |story| story.client(1, &reader).read().await);
+            .map(async |mutable| mutable.client(1, &reader).read().await);
         let (_, _, key) = futures::join!(join_all(writes), join_all(reads), put(&writer, tried));
         files.extend(key.map(|key| (tried, key)));
         tried += 1;
@@ -347,11 +350,11 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         .unwrap();
 
     // Killed nodes stay down. New clients read all records.
-    let doors = |network: &Network| network.doors().collect::<Vec<_>>();
+    let entry_points = |network: &Network| network.entry_points().collect::<Vec<_>>();
     let nodes = [
-        client(doors(&network)).await,
-        client(doors(&network)).await,
-        client(doors(&network)).await,
+        client(entry_points(&network)).await,
+        client(entry_points(&network)).await,
+        client(entry_points(&network)).await,
     ];
     let (mut missing, deadline) = (files.clone(), Instant::now() + DEADLINE);
     let mut late = 0;
@@ -370,13 +373,13 @@ async fn acknowledged_records_survive_daemons_that_are_killed_and_restarted() {
         );
         missing = still;
     }
-    for story in &stories {
-        story.ending(&nodes).await;
+    for mutable in &mutables {
+        mutable.check_final_state(&nodes).await;
     }
     let repaired = network.repair_bytes() - before;
-    let reported: BTreeMap<_, _> = stories
+    let reported: BTreeMap<_, _> = mutables
         .iter()
-        .map(|story| tally(&story.history.operations()))
+        .map(|mutable| tally(&mutable.history.operations()))
         .fold(BTreeMap::new(), |mut all, one| {
             one.into_iter()
                 .for_each(|(what, count)| *all.entry(what).or_insert(0) += count);

@@ -7,7 +7,7 @@ use kad_net::quic::QuicTransport;
 use kad_net::{Reply as _, Transport as _};
 use nix::sys::signal::Signal;
 
-use crate::hostile::attackers::{answer_to, codec, fair_answer, frame, member, now, target};
+use crate::hostile::attackers::{answer_to, codec, frame, honest_answer, member, now, target};
 use crate::process::Daemon;
 
 /// Offset of the clocks of all other nodes.
@@ -27,7 +27,7 @@ fn answer_from_the_future(node: &Arc<QuicTransport>) {
                     };
                     codec().encode_response(now(), &pong).unwrap()
                 }
-                _ => fair_answer(&inbound.frame),
+                _ => honest_answer(&inbound.frame),
             };
             inbound.reply.send(answer).await;
         }
@@ -49,11 +49,11 @@ async fn a_daemon_with_a_wrong_clock_reports_it_in_its_log_and_final_output() {
         // A server that sends a request gets a PING, and enters the table with its answer.
         let ping = kad_core::Request::Ping;
         answer_to(&member, &to, frame(&ping), &ping).await;
-        daemon.knows(&member.local().id.to_string());
+        daemon.wait_for_contact(&member.local().id.to_string());
         members.push(member);
     }
     // Clocks are exchanged in full seconds, so the offset may differ by one.
-    daemon.logs("this machine's clock is wrong: those of its contacts are ");
+    daemon.wait_for_log("this machine's clock is wrong: those of its contacts are ");
     let (code, last) = daemon.stop(Signal::SIGTERM);
     let offset = last["clock_offset"].as_i64();
     assert_eq!(code, Some(0));

@@ -327,7 +327,7 @@ fn live_providers_are_found_after_half_of_the_nodes_were_killed() {
         let data = dir.path().join(number.to_string());
         let daemon = Daemon::with_data(&data, daemons.first());
         if let Some(first) = daemons.first_mut() {
-            first.knows(&daemon.id);
+            first.wait_for_contact(&daemon.id);
         }
         // The first announcement fails until another node can store it.
         let (key, at) = (data.join("key"), format!("--bootstrap={}", daemon.address));
@@ -365,12 +365,12 @@ fn a_client_is_found_by_its_peer_record_until_it_stops() {
     assert_eq!(found["candidates"][0]["address"], client.address.as_str());
     let table = run(&["find-node", &client.id, &at]).text();
     assert!(table.contains("client") && table.contains("relay"), "{table}");
-    let says = run(&["find-node", &hidden.id, &at]).failure(1);
-    assert!(says.contains("no node with the id"), "{says}");
+    let error = run(&["find-node", &hidden.id, &at]).failure(1);
+    assert!(error.contains("no node with the id"), "{error}");
     let id = client.id.clone();
     assert_eq!(client.stop(Signal::SIGTERM).0, Some(0));
-    let says = run(&["find-node", &id, &at]).failure(1);
-    assert!(says.contains("has shut down"), "{says}");
+    let error = run(&["find-node", &id, &at]).failure(1);
+    assert!(error.contains("has shut down"), "{error}");
 }
 
 #[test]
@@ -444,9 +444,9 @@ fn a_daemon_with_a_full_table_crawls_its_network() {
     fs::write(&config, "table = \"full\"\n[limits]\ntable_contacts = 64\n").unwrap();
     let daemons = Daemon::network(3);
     for arguments in [["--table", "full"], ["--config", path(&config)]] {
-        let door = ["--bootstrap", daemons[0].address.as_str()];
-        let mut full = Daemon::start(&[arguments, door].concat());
-        full.logs("crawled the network");
+        let entry_point = ["--bootstrap", daemons[0].address.as_str()];
+        let mut full = Daemon::start(&[arguments, entry_point].concat());
+        full.wait_for_log("crawled the network");
     }
     let sentence = run(&["run", "--table", "everybody"]);
     assert_eq!(sentence.status.code(), Some(2), "{sentence:?}");

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::hostile::attackers::{LOOPBACK, codec, fair_answer, key, member, now};
+use crate::hostile::attackers::{LOOPBACK, codec, honest_answer, key, member, now};
 use crate::process::{Daemon, kad_node, outcome, run};
 
 /// Attempts to find a killed node. On a busy machine, the other nodes may remove it before the crawl asks about it.
@@ -22,14 +22,16 @@ fn number(value: &Value) -> u64 {
 
 #[test]
 fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
-    let mut living = Daemon::network(5);
+    let mut alive = Daemon::network(5);
     for attempt in 1..=VICTIMS {
-        let door = living[0].address.clone();
-        let mut victim = Daemon::start(&["--bootstrap", door.as_str()]);
-        victim.logs("joined the network");
-        living.iter_mut().for_each(|daemon| daemon.knows(&victim.id));
+        let entry_point = alive[0].address.clone();
+        let mut victim = Daemon::start(&["--bootstrap", entry_point.as_str()]);
+        victim.wait_for_log("joined the network");
+        alive
+            .iter_mut()
+            .for_each(|daemon| daemon.wait_for_contact(&victim.id));
         victim.kill();
-        let crawl = run(&["crawl", "--json", "--bootstrap", &door]).json();
+        let crawl = run(&["crawl", "--json", "--bootstrap", &entry_point]).json();
 
         assert_eq!(number(&crawl["reachable"]), 5, "{crawl}");
         // The command is a client, which does not count.
@@ -51,7 +53,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
         break;
     }
 
-    let table = run(&["crawl", "--bootstrap", &living[1].address]).text();
+    let table = run(&["crawl", "--bootstrap", &alive[1].address]).text();
     assert!(
         table.contains("size of the network") && table.contains("round trips"),
         "{table}"
@@ -63,7 +65,7 @@ fn a_crawl_finds_live_nodes_and_counts_dead_ones() {
         "--json",
         "--max-nodes=2",
         "--bootstrap",
-        &living[1].address,
+        &alive[1].address,
     ])
     .json();
     assert_eq!(
@@ -143,7 +145,7 @@ async fn answer_with_dead_nodes(
             .request;
         let answer = match asked == asks(0) {
             true => codec().encode_response(now(), &lies).unwrap(),
-            false => fair_answer(&inbound.frame),
+            false => honest_answer(&inbound.frame),
         };
         inbound.reply.send(answer).await;
         // The second request of a crawl shows that it has the answer to the first.
@@ -170,11 +172,11 @@ async fn a_signal_ends_a_crawl_with_the_results_so_far() {
 
 async fn a_crawl_ends_after(signal: Signal, code: i32) {
     let (liar, silent) = (member(41), UdpSocket::bind(LOOPBACK).unwrap());
-    let door = format!("--bootstrap={}", liar.local().address);
+    let entry_point = format!("--bootstrap={}", liar.local().address);
     let (started, has_started) = tokio::sync::oneshot::channel();
     // With one request at a time, two attempts for each of 20 dead nodes take many seconds.
     let child = kad_node()
-        .args(["crawl", "--json", "--parallel=1", &door])
+        .args(["crawl", "--json", "--parallel=1", &entry_point])
         .spawn()
         .unwrap();
     let ended = tokio::select! {
@@ -205,8 +207,11 @@ async fn a_crawl_ends_after(signal: Signal, code: i32) {
 #[test]
 fn an_interrupt_before_the_crawl_begins_prints_nothing() {
     let silent = UdpSocket::bind(LOOPBACK).unwrap();
-    let door = format!("--bootstrap={}", silent.local_addr().unwrap());
-    let child = kad_node().args(["crawl", "--json", &door]).spawn().unwrap();
+    let entry_point = format!("--bootstrap={}", silent.local_addr().unwrap());
+    let child = kad_node()
+        .args(["crawl", "--json", &entry_point])
+        .spawn()
+        .unwrap();
     // Its first datagram shows that it catches signals.
     silent.recv_from(&mut [0; 2048]).unwrap();
     send(Signal::SIGINT, &child);

@@ -38,11 +38,11 @@ async fn acknowledged_records_survive_kill_9() {
     let dir = tempfile::tempdir().unwrap();
     let mut peers = Daemon::network(2);
     let mut victim = Daemon::with_data(dir.path(), Some(&peers[0]));
-    victim.logs("joined the network");
-    peers[0].knows(&victim.id);
+    victim.wait_for_log("joined the network");
+    peers[0].wait_for_contact(&victim.id);
 
     // The keys that the killed node has acknowledged.
-    let mut journal: Vec<(usize, Key)> = Vec::new();
+    let mut acknowledged_keys: Vec<(usize, Key)> = Vec::new();
     let node = client(&peers[0].address).await;
     let options = PutOptions::default().ttl(Duration::from_secs(3600));
     let mut puts = stream::iter(0..VALUES)
@@ -60,9 +60,9 @@ async fn acknowledged_records_survive_kill_9() {
             .iter()
             .any(|holder| holder.id.to_string() == victim.id)
         {
-            journal.push((n, stored.key));
+            acknowledged_keys.push((n, stored.key));
         }
-        if !killed && journal.len() >= KILLED_AFTER {
+        if !killed && acknowledged_keys.len() >= KILLED_AFTER {
             victim.kill();
             killed = true;
         }
@@ -73,8 +73,11 @@ async fn acknowledged_records_survive_kill_9() {
         }
     }
     drop(puts);
-    assert!(killed && journal.len() >= KILLED_AFTER, "it was killed too late");
-    assert!(journal.len() < VALUES);
+    assert!(
+        killed && acknowledged_keys.len() >= KILLED_AFTER,
+        "it was killed too late"
+    );
+    assert!(acknowledged_keys.len() < VALUES);
     node.shutdown().await.unwrap();
     for peer in &mut peers {
         peer.kill();
@@ -83,7 +86,7 @@ async fn acknowledged_records_survive_kill_9() {
     // The other nodes are stopped, so all values come from its disk.
     let victim = Daemon::with_data(dir.path(), None);
     let node = client(&victim.address).await;
-    for (n, key) in &journal {
+    for (n, key) in &acknowledged_keys {
         let found = tokio::time::timeout(DEADLINE, node.get(*key))
             .await
             .unwrap()

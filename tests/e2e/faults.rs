@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::hostile::attackers::{answer_fairly, fair_answer, member};
+use crate::hostile::attackers::{answer_honestly, honest_answer, member};
 use crate::process::{Daemon, kad_node, noise, outcome, path, run, run_with_input, text, until};
 
 /// Limits the size of the files of a process, which simulates a full disk.
@@ -57,7 +57,7 @@ fn a_node_with_a_full_disk_serves_reads_and_stores_again_once_there_is_space() {
     limit_files(&daemon, "unlimited");
     until("it stores again", || put(b"after").status.success());
     assert_eq!(stores(), json!(true));
-    daemon.logs("the store works again");
+    daemon.wait_for_log("the store works again");
     assert_eq!(daemon.logged("ERROR").len(), 1, "{:?}", daemon.logged("ERROR"));
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
     let daemon = Daemon::with_data(dir.path(), None);
@@ -135,7 +135,7 @@ fn the_log_has_colours_only_in_a_terminal_with_colours() {
 fn a_daemon_survives_sighup() {
     let mut daemon = Daemon::start::<&str>(&[]);
     daemon.signal(Signal::SIGHUP);
-    daemon.logs("no deny list to reload");
+    daemon.wait_for_log("no deny list to reload");
     assert!(run(&["ping", &daemon.address]).status.success());
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
 }
@@ -150,10 +150,10 @@ async fn a_suspended_command_accepts_the_answer_that_arrived_meanwhile() {
     let pid = Pid::from_raw(child.id().try_into().unwrap());
     let asked = peer.accept().await.unwrap();
     kill(pid, Signal::SIGSTOP).unwrap();
-    tokio::spawn(asked.reply.send(fair_answer(&asked.frame)));
+    tokio::spawn(asked.reply.send(honest_answer(&asked.frame)));
     // Longer than the timeout of a request.
     tokio::time::sleep(Duration::from_secs(3)).await;
-    answer_fairly(&peer);
+    answer_honestly(&peer);
     kill(pid, Signal::SIGCONT).unwrap();
     let ended = tokio::task::spawn_blocking(move || outcome(child)).await.unwrap();
     ended.text();
@@ -165,12 +165,12 @@ fn two_nodes_with_one_key_both_warn() {
     let (data, copied) = (dir.path().join("data"), dir.path().join("copied"));
     let mut neighbour = Daemon::start::<&str>(&[]);
     let mut original = Daemon::with_data(&data, Some(&neighbour));
-    neighbour.knows(&original.id);
+    neighbour.wait_for_contact(&original.id);
     fs::create_dir(&copied).unwrap();
     fs::copy(data.join("key"), copied.join("key")).unwrap();
     let mut copy = Daemon::with_data(&copied, Some(&neighbour));
     assert_eq!(copy.id, original.id);
     for daemon in [&mut original, &mut copy] {
-        daemon.logs("another node runs with the key of this one");
+        daemon.wait_for_log("another node runs with the key of this one");
     }
 }

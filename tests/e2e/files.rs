@@ -63,7 +63,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     fs::write(&output, "what was there before").unwrap();
     let other = "5e".repeat(32);
     let plain = text(&run(&["put", "--json", &at, path(&input)]).json()["key"]);
-    for (name, says) in [
+    for (name, expected_text) in [
         (key.to_owned(), "encrypted; give its whole key, KEY#SECRET"),
         (format!("{key}#{other}"), "not that of this file"),
         (format!("{plain}#{other}"), "not encrypted; give its key alone"),
@@ -71,7 +71,7 @@ fn an_encrypted_file_needs_its_secret_which_is_in_no_store_and_no_log() {
     ] {
         let refused = run(&[get.as_slice(), &[name.as_str()]].concat()).failure(2);
         assert!(
-            refused.contains(says) && !refused.contains(&secret[1..]),
+            refused.contains(expected_text) && !refused.contains(&secret[1..]),
             "{refused}"
         );
     }
@@ -85,20 +85,20 @@ fn standard_input_can_be_encrypted_and_its_holder_stores_no_plaintext() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::with_data(dir.path(), None);
     let at = format!("--bootstrap={}", daemon.address);
-    let whispered = b"a word that is nowhere else";
-    let report = run_with_input(&["put", &at, "--encrypt", "-"], whispered).text();
+    let plaintext = b"a word that is nowhere else";
+    let report = run_with_input(&["put", &at, "--encrypt", "-"], plaintext).text();
     let key = report
         .lines()
         .next()
         .and_then(|line| line.strip_prefix("key      "))
         .unwrap();
-    assert_eq!(run(&["get", &at, key]).text().as_bytes(), whispered);
+    assert_eq!(run(&["get", &at, key]).text().as_bytes(), plaintext);
     assert!(report.contains("bytes    27\nchunks   1\n"), "{report}");
     daemon.stop(Signal::SIGTERM);
     let (_, secret) = key.split_once('#').unwrap();
     let secret: Vec<u8> = secret.parse::<Key>().unwrap().to_bytes().into();
     let store = fs::read(dir.path().join("records.redb")).unwrap();
-    for hidden in [&whispered[..], &secret] {
+    for hidden in [&plaintext[..], &secret] {
         assert!(!store.windows(hidden.len()).any(|held| held == hidden));
     }
 }
@@ -159,10 +159,10 @@ fn an_erasure_coded_file_survives_lost_chunks_and_is_repaired() {
     };
     assert_eq!(get(&at, &[]).json()["restored"], 2);
     assert!(fs::read(&output).unwrap() == bytes);
-    let mended = run(&["repair", &key, &at, "--json"]).json();
-    assert_eq!(mended["restored"], 2);
+    let repaired = run(&["repair", &key, &at, "--json"]).json();
+    assert_eq!(repaired["restored"], 2);
     assert_eq!(
-        mended["repair"],
+        repaired["repair"],
         json!({ "checked": 7, "stored": 2, "failed": 0 })
     );
     assert_eq!(
@@ -192,7 +192,7 @@ fn a_repair_stores_only_records_with_too_few_replicas() {
         (Some(1), Some(5))
     );
     let mut second = Daemon::start(&[&at]);
-    second.logs("joined the network");
+    second.wait_for_log("joined the network");
 
     let key = text(&put["key"]);
     let repair = ["repair", &key, &at];

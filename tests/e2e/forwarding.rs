@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::process::{Daemon, kad_node, noise, run_with_input, text};
 
 /// A service that reads all data and sends it back in reverse order.
-pub(crate) fn backwards() -> u16 {
+pub(crate) fn reversing_service() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -44,7 +44,7 @@ fn ask(at: &str, question: &[u8]) -> Vec<u8> {
 
 #[test]
 fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
-    let (allowed, forbidden) = (backwards().to_string(), backwards().to_string());
+    let (allowed, forbidden) = (reversing_service().to_string(), reversing_service().to_string());
     let first = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", first.address);
     let config = tempfile::NamedTempFile::new().unwrap();
@@ -60,7 +60,7 @@ fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
         .args([format!("0:{forbidden}"), format!("0:localhost:{allowed}")])
         .spawn()
         .unwrap();
-    let mut forwarding = Guarded(child);
+    let mut forwarding = KillOnDrop(child);
     let child = &mut forwarding.0;
     let mut line = String::new();
     let mut stdout = BufReader::new(child.stdout.take().unwrap());
@@ -97,31 +97,23 @@ fn allowed_ports_of_a_peer_are_forwarded_and_others_are_refused() {
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), Signal::SIGINT).unwrap();
     let mut rest = String::new();
     stdout.read_to_string(&mut rest).unwrap();
-    let mut complaints = String::new();
-    child
-        .stderr
-        .take()
-        .unwrap()
-        .read_to_string(&mut complaints)
-        .unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0), "{complaints}");
+    let mut errors = String::new();
+    child.stderr.take().unwrap().read_to_string(&mut errors).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(0), "{errors}");
     let report: Value = serde_json::from_str(rest.lines().last().unwrap()).unwrap();
     assert_eq!(
         (&report["connections"], &report["failed"]),
         (&8.into(), &2.into()),
-        "{complaints}"
+        "{errors}"
     );
     assert_eq!(report["sent"], 2_800_000);
-    assert!(
-        complaints.contains("does not allow forwarding to"),
-        "{complaints}"
-    );
+    assert!(errors.contains("does not allow forwarding to"), "{errors}");
 }
 
 /// A child that is killed when it is dropped.
-struct Guarded(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Guarded {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // It may have ended already.
         let _ = self.0.kill();
@@ -131,7 +123,7 @@ impl Drop for Guarded {
 
 /// A `kad-node forward` of one port. Killed when dropped.
 struct Forwarding {
-    child: Guarded,
+    child: KillOnDrop,
     stdout: BufReader<ChildStdout>,
     /// The local address.
     at: String,
@@ -146,7 +138,7 @@ impl Forwarding {
             .spawn()
             .unwrap();
         let mut stdout = BufReader::new(child.stdout.take().unwrap());
-        let child = Guarded(child);
+        let child = KillOnDrop(child);
         let mut line = String::new();
         stdout.read_line(&mut line).unwrap();
         let report: Value = serde_json::from_str(&line).unwrap();
@@ -230,7 +222,7 @@ fn a_connection_that_is_reset_at_one_end_is_reset_at_the_other() {
 #[test]
 fn forwarding_reconnects_to_a_restarted_peer_and_reports_all_paths() {
     let dir = tempfile::tempdir().unwrap();
-    let service = backwards();
+    let service = reversing_service();
     let first = Daemon::start::<&str>(&[]);
     let arguments = [
         format!("--data={}", dir.path().display()),

@@ -21,13 +21,13 @@ use self::honest::Honest;
 use crate::process::Daemon;
 
 /// Limit on the growth of a daemon's memory after the warm-up.
-const MOST_GROWTH_KIB: u64 = 64 * 1024;
+const GROWTH_LIMIT_KIB: u64 = 64 * 1024;
 
 /// Honest requests during an attack that a 99th percentile needs.
-const LEAST_ASKED: usize = 100;
+const MIN_SAMPLES: usize = 100;
 
 /// Measures a daemon under attack. Only one test does so at a time.
-struct Trial {
+struct Measurement {
     daemon: Daemon,
     honest: Honest,
     resident: u64,
@@ -35,7 +35,7 @@ struct Trial {
     _alone: tokio::sync::MutexGuard<'static, ()>,
 }
 
-impl Trial {
+impl Measurement {
     /// Starts a daemon, and an honest peer that sends requests at a constant rate.
     async fn begin() -> Self {
         static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
@@ -58,17 +58,17 @@ impl Trial {
     }
 
     /// Whether there were enough honest requests. On a fast machine, an attack must be repeated for that.
-    fn has_seen_enough(&self) -> bool {
-        self.honest.asked() >= 2 * LEAST_ASKED
+    fn has_enough_samples(&self) -> bool {
+        self.honest.asked() >= 2 * MIN_SAMPLES
     }
 
     /// Checks that all honest requests were answered in time, and that peak memory has stayed within its limit.
-    async fn judge(self, attack: &str) {
-        self.judge_with(attack, 0).await;
+    async fn verify(self, attack: &str) {
+        self.verify_allowing_busy(attack, 0).await;
     }
 
     /// The same, but `busy` percent of the honest requests may have been refused as Busy.
-    async fn judge_with(mut self, attack: &str, busy: usize) {
+    async fn verify_allowing_busy(mut self, attack: &str, busy: usize) {
         let under = self.honest.so_far().await;
         let (peak, after) = (self.daemon.kib("VmHWM"), self.daemon.kib("VmRSS"));
         let growth = peak.saturating_sub(self.resident);
@@ -76,11 +76,11 @@ impl Trial {
             "{attack}: honest p99 {:?} quiet, {under} under attack; resident {} KiB before, peak +{growth} KiB, {after} KiB after",
             self.quiet, self.resident
         );
-        assert!(growth <= MOST_GROWTH_KIB, "{growth} KiB more");
+        assert!(growth <= GROWTH_LIMIT_KIB, "{growth} KiB more");
         let bound = (5 * self.quiet).max(honest::FLOOR);
         assert!(under.p99 <= bound, "{under}, more than {bound:?}");
         assert_eq!(under.failed, 0, "honest requests failed: {under}");
         assert!(100 * under.busy <= busy * under.count, "{under}");
-        assert!(under.count >= LEAST_ASKED, "{under}: too few requests");
+        assert!(under.count >= MIN_SAMPLES, "{under}: too few requests");
     }
 }

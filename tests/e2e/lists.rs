@@ -120,13 +120,13 @@ fn encrypted_files_of_a_list_are_fetched_and_json_has_an_object_for_each() {
     let get = ["get", &at, "--json", "--list", "-", "-o", path(&out)];
     let (got, _) = objects(&run_with_input(&get, lines.as_bytes()).text());
     for object in got {
-        let place = each
+        let index = each
             .iter()
             .position(|stored| stored["key"] == object["key"])
             .unwrap();
         let output = object["output"].as_str().unwrap();
         assert_eq!(Path::new(output), out.join(object["key"].as_str().unwrap()));
-        assert!(fs::read(output).unwrap() == fs::read(&names[place]).unwrap());
+        assert!(fs::read(output).unwrap() == fs::read(&names[index]).unwrap());
     }
 }
 
@@ -186,7 +186,7 @@ fn an_invalid_line_of_a_list_is_named_and_nothing_is_done() {
     let out = dir.path().join("out");
     let get = ["get", at, "--list", "-", "-o", path(&out)];
     let provide = ["provide", at, "--key", path(&key_file), "--list", "-"];
-    for (arguments, list, says) in [
+    for (arguments, list, expected_text) in [
         (
             &["put", at, "--list", "-"][..],
             format!("{}\n\nnowhere\n", names[0]),
@@ -199,7 +199,7 @@ fn an_invalid_line_of_a_list_is_named_and_nothing_is_done() {
         (&provide, "\n".to_owned(), "is empty"),
     ] {
         let sentence = run_with_input(arguments, list.as_bytes()).failure(2);
-        assert!(sentence.contains(says), "{sentence}");
+        assert!(sentence.contains(expected_text), "{sentence}");
     }
     assert!(!out.exists());
     let sentence = run(&["put", at, &names[0], "-"]).failure(2);

@@ -42,15 +42,15 @@ impl Outcome {
             .lines()
             .filter_map(|line| line.strip_prefix("error: "))
             .collect();
-        let &[sentence] = errors.as_slice() else {
+        let &[message] = errors.as_slice() else {
             panic!("not one error: {self:?}");
         };
         if !self.stdout.is_empty() {
             let stdout = std::str::from_utf8(&self.stdout).unwrap();
             let last: Value = serde_json::from_str(stdout.lines().last().unwrap()).unwrap();
-            assert_eq!(last["error"], sentence);
+            assert_eq!(last["error"], message);
             assert_eq!(last.as_object().unwrap().len(), 1);
         }
-        sentence.to_owned()
+        message.to_owned()
     }
 }

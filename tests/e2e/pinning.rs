@@ -45,7 +45,7 @@ fn pinned_files_survive_the_loss_of_all_other_holders_and_a_restart() {
     .collect();
     let keys: Vec<&str> = files.iter().map(|(_, key, _)| key.as_str()).collect();
     let daemon = pinning(&keys, dir.path(), &at);
-    let report: Vec<Value> = keys.iter().map(|_| daemon.says()).collect();
+    let report: Vec<Value> = keys.iter().map(|_| daemon.next_json()).collect();
     for key in &keys {
         let report = report.iter().find(|report| report["pinned"] == *key).unwrap();
         assert!(
@@ -80,7 +80,7 @@ fn a_pinned_file_is_republished_before_other_replicas_expire() {
     let data = dir.path().join("data");
     // A client stores nothing for other nodes, so the only other node has the only other replica.
     let mut daemon = pinning(&[&key, "--role", "client", "--config", path(&config)], &data, &at);
-    let report = daemon.says();
+    let report = daemon.next_json();
     assert_eq!((&report["fetched"], &report["stored"]), (&json!(1), &json!(0)));
     until("the first replicas have expired", || {
         std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() > ends
@@ -106,13 +106,13 @@ fn an_unfinished_download_of_a_pinned_file_continues_after_a_restart() {
     let holder = Daemon::with_data(&other, None);
     let at = format!("--bootstrap={}", holder.address);
     let mut first = pinning(&[&key], &data, &at);
-    first.logs("a pinned file could not be fetched");
+    first.wait_for_log("a pinned file could not be fetched");
     first.kill();
     let listed = run(&["pin", "ls", "--json", "--data", path(&data)]).json();
     assert_eq!(listed["pinned"][0]["what"], "wanted");
     assert_eq!(put(&at, &bytes, &[]).0, key);
     let second = Daemon::with_data(&data, Some(&holder));
-    assert_eq!(second.says()["pinned"], key.as_str());
+    assert_eq!(second.next_json()["pinned"], key.as_str());
 }
 
 #[test]
@@ -138,8 +138,8 @@ fn pinned_files_are_listed_with_their_replicas_and_can_be_unpinned() {
         "127.0.0.1:0",
         &["--list", path(&names), "--data", path(&data), &at],
     );
-    keys.iter().for_each(|_| drop(daemon.says()));
-    holders[0].knows(&daemon.id);
+    keys.iter().for_each(|_| drop(daemon.next_json()));
+    holders[0].wait_for_contact(&daemon.id);
 
     let list = ["pin", "ls", "--data", path(&data)];
     let running = run(&[&list[..], &["--json"]].concat()).json();
@@ -231,8 +231,8 @@ fn a_pinned_file_without_space_is_reported_and_delays_no_other() {
     let (small, _) = put(&at, &noise(9, 50_000), &[]);
     let data = dir.path().join("data");
     let mut daemon = pinning(&[&large, &small, "--config", path(&config)], &data, &at);
-    assert_eq!(daemon.says()["pinned"], small.as_str());
-    daemon.logs("there is no space for a pinned file");
+    assert_eq!(daemon.next_json()["pinned"], small.as_str());
+    daemon.wait_for_log("there is no space for a pinned file");
     let listed = run(&["pin", "ls", "--data", path(&data), "--json"]).json();
     let kept: Vec<_> = listed["pinned"].as_array().unwrap().iter().collect();
     assert_eq!(kept.len(), 2);
@@ -275,7 +275,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
 
     let pin = ["pin", "add", &key, "--data", path(&data), "--json"];
     assert_eq!(run(&pin).json(), json!({ "running": true, "added": 1 }));
-    assert_eq!(daemon.says()["pinned"], key.as_str());
+    assert_eq!(daemon.next_json()["pinned"], key.as_str());
     assert_eq!(run(&pin).json()["added"], 0);
     let with_role = run(&["pin", "add", &key, "--data", path(&data), "--role", "client"]);
     assert!(
@@ -299,7 +299,7 @@ fn a_running_node_pins_further_files_and_refuses_malformed_requests() {
         json!([])
     );
     assert_eq!(run(&pin).json()["added"], 1);
-    assert_eq!(daemon.says()["pinned"], key.as_str());
+    assert_eq!(daemon.next_json()["pinned"], key.as_str());
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
     assert_eq!(
         run(&["pin", "ls", "--data", path(&data), "--json"]).json()["pinned"][0]["key"],
@@ -313,7 +313,7 @@ fn an_encrypted_file_is_repaired_without_its_secret() {
     let at = format!("--bootstrap={}", first.address);
     let (key, reference) = put(&at, &noise(1, 100_000), &["--encrypt", "--code", "2+1"]);
     let mut second = Daemon::start(&[&at]);
-    second.logs("joined the network");
+    second.wait_for_log("joined the network");
     let report = run(&["repair", &key, &at, "--json"]).json();
     assert_eq!(
         report["repair"],
@@ -393,5 +393,5 @@ fn wrong_use_of_pin_is_explained_in_one_sentence() {
     let broken = run(&["pin", "add", &key, at, "--data", path(dir.path())]);
     assert!(broken.stderr.contains("no list of pinned files") && broken.status.code() == Some(2));
     let mut daemon = Daemon::with_data(dir.path(), None);
-    daemon.logs("pinned files are not checked");
+    daemon.wait_for_log("pinned files are not checked");
 }

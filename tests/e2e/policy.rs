@@ -77,13 +77,13 @@ fn denied_records_are_removed_refused_and_not_served() {
     // An invalid list changes nothing.
     fs::write(&list, format!("{unwanted}\nsomebody {publisher}\n")).unwrap();
     daemon.signal(Signal::SIGHUP);
-    daemon.logs("line 2 begins with 'somebody'");
-    daemon.logs("the previous list stays in effect");
+    daemon.wait_for_log("line 2 begins with 'somebody'");
+    daemon.wait_for_log("the previous list stays in effect");
     assert!(is_served(&daemon, &unwanted));
 
     fs::write(&list, format!("{unwanted} # by order\npublisher {publisher}\n")).unwrap();
     daemon.signal(Signal::SIGHUP);
-    daemon.logs("the deny list was reloaded entries=2 removed=2");
+    daemon.wait_for_log("the deny list was reloaded entries=2 removed=2");
     assert!(!is_served(&daemon, &unwanted) && !read(&bootstrap) && is_served(&daemon, &wanted));
     let refused = run_with_input(&["put", "--bootstrap", &bootstrap, "--json", "-"], b"unwanted");
     assert!(refused.failure(1).contains("acknowledged"));
@@ -113,8 +113,8 @@ fn denied_records_are_removed_refused_and_not_served() {
 fn a_daemon_without_storage_routes_to_those_that_store() {
     let mut storing = Daemon::start::<&str>(&[]);
     let mut idle = Daemon::start(&["--no-store", "--bootstrap", &storing.address]);
-    idle.logs("joined the network");
-    storing.knows(&idle.id);
+    idle.wait_for_log("joined the network");
+    storing.wait_for_contact(&idle.id);
     let put = run_with_input(&["put", "--bootstrap", &idle.address, "--json", "-"], b"x").json();
     assert_eq!(put["copies"], 1, "{put}");
     assert_eq!(put["stored_at"][0]["id"], storing.id.as_str());

@@ -218,17 +218,17 @@ impl Daemon {
         let mut daemons = vec![Self::start::<&str>(&[])];
         for _ in 1..count {
             let daemon = Self::start(&["--bootstrap", daemons[0].address.as_str()]);
-            daemons[0].knows(&daemon.id);
+            daemons[0].wait_for_contact(&daemon.id);
             daemons.push(daemon);
         }
         for daemon in &mut daemons[1..] {
-            daemon.logs("joined the network");
+            daemon.wait_for_log("joined the network");
         }
         daemons
     }
 
     /// Waits until a line of the log contains this.
-    pub(crate) fn logs(&mut self, what: &str) {
+    pub(crate) fn wait_for_log(&mut self, what: &str) {
         if self.log.iter().any(|line| line.contains(what)) {
             return;
         }
@@ -260,11 +260,11 @@ impl Daemon {
     /// The next report, without the unread ones.
     pub(crate) fn next_report(&mut self) -> Value {
         self.stdout.try_iter().for_each(drop);
-        self.says()["report"].take()
+        self.next_json()["report"].take()
     }
 
     /// Waits for the next line of its output.
-    pub(crate) fn says(&self) -> Value {
+    pub(crate) fn next_json(&self) -> Value {
         match self.stdout.recv_timeout(DEADLINE) {
             Ok(line) => serde_json::from_str(&line).unwrap(),
             Err(error) => panic!("there is no output: {error}"),
@@ -272,8 +272,8 @@ impl Daemon {
     }
 
     /// Waits until it has a contact in its table.
-    pub(crate) fn knows(&mut self, id: &str) {
-        self.logs(&format!("contact added id={id}"));
+    pub(crate) fn wait_for_contact(&mut self, id: &str) {
+        self.wait_for_log(&format!("contact added id={id}"));
     }
 
     /// Lines logged so far that contain this.

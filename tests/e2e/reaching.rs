@@ -15,14 +15,14 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::forwarding::backwards;
+use crate::forwarding::reversing_service;
 use crate::outcome::Outcome;
 use crate::process::{
     Daemon, finish, kad_node, kad_node_under_nohup, noise, outcome, path, run, run_with_input, text,
 };
 
 /// Limit on the run time of a listener. It is killed then, so that tests that wait for its output fail.
-const LISTENS_FOR: Duration = Duration::from_secs(180);
+const LISTENER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A `kad-node listen` that has printed its id. Killed when dropped.
 struct Listening {
@@ -39,7 +39,7 @@ struct Listening {
 
 impl Listening {
     /// The arguments of the command that connects to it.
-    fn call<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
+    fn connect_arguments<'a>(&'a self, daemon: &'a Daemon) -> [&'a str; 5] {
         ["connect", &self.peer, "--json", "--bootstrap", &daemon.address]
     }
 
@@ -62,7 +62,7 @@ impl Listening {
         let (watched, watch) = mpsc::sync_channel::<()>(1);
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
         thread::spawn(move || {
-            if watch.recv_timeout(LISTENS_FOR) == Err(mpsc::RecvTimeoutError::Timeout) {
+            if watch.recv_timeout(LISTENER_TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
                 // It may have ended already.
                 let _ = kill(pid, Signal::SIGKILL);
             }
@@ -76,7 +76,7 @@ impl Listening {
             peer: String::new(),
             _watched: watched,
         };
-        let report = listening.says();
+        let report = listening.next_json();
         listening.id = text(&report["id"]);
         let admits = if report["invitation"].is_string() {
             "invitation"
@@ -88,7 +88,7 @@ impl Listening {
     }
 
     /// The next object on its standard error.
-    fn says(&mut self) -> Value {
+    fn next_json(&mut self) -> Value {
         let mut line = String::new();
         loop {
             line.clear();
@@ -154,7 +154,7 @@ fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
     let mut listening = Listening::start(&daemon, &[]);
     let (question, answer) = (noise(1, 3_000_000), noise(2, 1_000_000));
     let mut child = kad_node()
-        .args(listening.call(&daemon))
+        .args(listening.connect_arguments(&daemon))
         .stdin(Stdio::piped())
         .spawn()
         .unwrap();
@@ -187,7 +187,7 @@ fn listen_and_connect_exchange_data_and_each_direction_ends_by_itself() {
             && report["connected_ms"].as_f64() >= report["found_ms"].as_f64()
     );
     assert!(report["first_byte_ms"].as_f64() >= report["connected_ms"].as_f64());
-    let report = listening.says();
+    let report = listening.next_json();
     assert_eq!(
         (&report["sent"], &report["received"]),
         (&1_000_000.into(), &3_000_000.into())
@@ -230,9 +230,9 @@ fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
     let at = format!("--bootstrap={}", daemon.address);
     // kad-node listen > photos.tar, and tar c photos | kad-node connect ID
     let received = dir.path().join("photos.tar");
-    let typing = openpty(None, None).unwrap();
+    let terminal_input = openpty(None, None).unwrap();
     let output = File::create(&received).unwrap();
-    let listening = Listening::between(&daemon, &[], typing.slave.into(), output.into());
+    let listening = Listening::between(&daemon, &[], terminal_input.slave.into(), output.into());
     let connected = run_with_input(&["connect", &listening.peer, &at], &photos);
     assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
     assert_eq!(listening.ends(), Some(0));
@@ -243,11 +243,11 @@ fn a_one_way_transfer_in_a_terminal_ends_at_both_ends() {
     let mut listening = Listening::between(&daemon, &[], input.into(), Stdio::null());
     let mut connecting = kad_node();
     let connecting = connecting.args(["connect", &listening.peer, &at]);
-    let typing = openpty(None, None).unwrap();
-    let connected = finish(connecting.stdin(typing.slave));
+    let terminal_input = openpty(None, None).unwrap();
+    let connected = finish(connecting.stdin(terminal_input.slave));
     assert_eq!(connected.status.code(), Some(0), "{}", connected.stderr);
     assert!(connected.stdout == photos);
-    assert_eq!(listening.says()["sent"], 2_000_000);
+    assert_eq!(listening.next_json()["sent"], 2_000_000);
     assert_eq!(listening.ends(), Some(0));
 }
 
@@ -289,7 +289,7 @@ fn an_interrupted_pipe_fails_at_both_ends() {
         // Its input has ended, as with </dev/null.
         let mut listening = Listening::between(&daemon, &[], Stdio::null(), Stdio::piped());
         let mut child = kad_node()
-            .args(listening.call(&daemon))
+            .args(listening.connect_arguments(&daemon))
             .stdin(Stdio::piped())
             .spawn()
             .unwrap();
@@ -314,7 +314,7 @@ fn an_interrupted_pipe_fails_at_both_ends() {
 fn a_listener_admits_only_the_peer_that_has_its_invitation() {
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let port = backwards().to_string();
+    let port = reversing_service().to_string();
     let mut listening = Listening::start(&daemon, &["--keep", "--allow-forward", &port]);
     assert_ne!(listening.peer, listening.id);
     drop(listening.stdin.take());
@@ -345,7 +345,7 @@ fn a_refused_peer_gets_the_reason_and_a_public_key_in_place_of_an_id_is_explaine
     let (id, public_key) = (text(&friend["id"]), text(&friend["public_key"]));
     let first = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", first.address);
-    let port = backwards().to_string();
+    let port = reversing_service().to_string();
     let arguments = ["--from", &public_key, "--allow-forward", &port];
     let mut listening = Listening::start(&first, &arguments);
     for to in [&[][..], &["--to", &port]] {
@@ -423,18 +423,22 @@ fn failed_connections_are_explained_with_a_remedy() {
     fs::write(&config, "allow_forward = [\"22\"]").unwrap();
     let daemon = Daemon::start::<&str>(&[]);
     let at = format!("--bootstrap={}", daemon.address);
-    let nobody = run_with_input(&["connect", &"ab".repeat(32), &at], b"");
-    assert_eq!(nobody.status.code(), Some(1));
+    let unknown = run_with_input(&["connect", &"ab".repeat(32), &at], b"");
+    assert_eq!(unknown.status.code(), Some(1));
     assert!(
-        nobody.stderr.contains("not found") && nobody.stderr.contains("check the id"),
+        unknown.stderr.contains("not found") && unknown.stderr.contains("check the id"),
         "{}",
-        nobody.stderr
+        unknown.stderr
     );
     let itself = run_with_input(&["connect", &own, &at, "--key", path(&key)], b"");
     assert_eq!(itself.status.code(), Some(2), "{}", itself.stderr);
-    let deaf = run_with_input(&["connect", &daemon.id, &at], b"");
-    assert_eq!(deaf.status.code(), Some(1));
-    assert!(deaf.stderr.contains("listens for"), "{}", deaf.stderr);
+    let not_listening = run_with_input(&["connect", &daemon.id, &at], b"");
+    assert_eq!(not_listening.status.code(), Some(1));
+    assert!(
+        not_listening.stderr.contains("listens for"),
+        "{}",
+        not_listening.stderr
+    );
     for (arguments, why) in [
         (vec!["run", "--from", own.as_str()], "--allow-forward"),
         (vec!["run", "--allow-forward", "ssh"], "port"),
@@ -461,9 +465,9 @@ fn nodes_of_one_network_find_each_other_without_a_bootstrap_node() {
     let arguments = ["--mdns", "--network", &network];
     let mut first = Daemon::start(&arguments);
     let second = Daemon::start(&arguments);
-    first.knows(&second.id);
+    first.wait_for_contact(&second.id);
     let mut other = Daemon::start(&["--mdns", "--network", &format!("not {network}")]);
-    other.logs("no other node is known yet");
-    let mut deaf = Daemon::start(&["--no-mdns", "--network", &network]);
-    deaf.logs("no other node is known yet");
+    other.wait_for_log("no other node is known yet");
+    let mut not_listening = Daemon::start(&["--no-mdns", "--network", &network]);
+    not_listening.wait_for_log("no other node is known yet");
 }

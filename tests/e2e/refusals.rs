@@ -11,11 +11,11 @@ const KEY: &str = "ababababababababababababababababababababababababababababababa
 
 /// Checks that a command is refused, with an error that has these parts, also as JSON.
 #[track_caller]
-fn refused(arguments: &[&str], says: &[&str]) {
+fn refused(arguments: &[&str], expected_text: &[&str]) {
     let outcome = run(&[arguments, &["--json"]].concat());
     assert!(!outcome.stdout.is_empty(), "no JSON: {outcome:?}");
     let sentence = outcome.failure(2);
-    for part in says {
+    for part in expected_text {
         assert!(sentence.contains(part), "{part:?} is missing in {sentence:?}");
     }
 }
@@ -231,7 +231,7 @@ fn an_unknown_role() {
 fn a_config_file_with_mistakes() {
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("node.toml");
-    for (text, says) in [
+    for (text, expected_text) in [
         ("relay = true\nport = 4000\n", ["line 2", "listen"]),
         ("[intervals]\nrefresh = \"soon\"\n", ["line 2", "24h"]),
         ("[parameters]\nk = 0\n", ["parameters.k", "1 to 32"]),
@@ -244,8 +244,8 @@ fn a_config_file_with_mistakes() {
         ("listen = [\n", ["line", "node.toml"]),
     ] {
         fs::write(&config, text).unwrap();
-        refused(&["run", "--config", path(&config)], &says);
-        refused(&["closest", KEY, "--config", path(&config)], &says);
+        refused(&["run", "--config", path(&config)], &expected_text);
+        refused(&["closest", KEY, "--config", path(&config)], &expected_text);
         assert_eq!(fs::read_to_string(&config).unwrap(), text);
     }
     refused(
@@ -265,7 +265,7 @@ fn a_deny_list_with_mistakes() {
     let list = dir.path().join("denied");
     let run = ["run", "--listen", "127.0.0.1:0", "--deny", path(&list)];
     refused(&run, &[path(&list), "cannot be used"]);
-    for (text, says) in [
+    for (text, expected_text) in [
         (
             format!(
                 "{KEY}
@@ -280,7 +280,7 @@ fn a_deny_list_with_mistakes() {
         ("1".repeat((16 << 20) + 1), "fewer than 16777216"),
     ] {
         fs::write(&list, &text).unwrap();
-        refused(&run, &[path(&list), says]);
+        refused(&run, &[path(&list), expected_text]);
         assert_eq!(fs::read_to_string(&list).unwrap(), text);
     }
     let config = dir.path().join("node.toml");

@@ -57,7 +57,7 @@ impl Network {
         arguments.extend(first.map(|address| format!("--bootstrap={address}")));
         let mut daemon = Daemon::start(&arguments);
         if !self.daemons.is_empty() {
-            daemon.logs("joined the network");
+            daemon.wait_for_log("joined the network");
         }
         self.daemons.push(daemon);
     }
@@ -130,7 +130,7 @@ impl Network {
     /// Waits until at most a sixth of the values lacks a replica; without repair, two thirds would. The last ones may
     /// take long, until the routing tables of all daemons agree.
     async fn until_most_are_whole(&self, keys: &[Key]) {
-        let begun = Instant::now();
+        let started = Instant::now();
         // Each round waits for answers of all daemons.
         loop {
             let lacking = self.lacking(keys).await;
@@ -138,7 +138,7 @@ impl Network {
                 return;
             }
             assert!(
-                begun.elapsed() < DEADLINE,
+                started.elapsed() < DEADLINE,
                 "{lacking} values still lack a replica"
             );
         }

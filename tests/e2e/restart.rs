@@ -12,8 +12,8 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     let dir = tempfile::tempdir().unwrap();
     let mut neighbour = Daemon::start::<&str>(&[]);
     let mut daemon = Daemon::with_data(dir.path(), Some(&neighbour));
-    daemon.logs("joined the network");
-    neighbour.knows(&daemon.id);
+    daemon.wait_for_log("joined the network");
+    neighbour.wait_for_contact(&daemon.id);
     let id = daemon.id.clone();
     let put = [
         "put",
@@ -40,7 +40,7 @@ fn a_restarted_daemon_has_its_identity_records_and_contacts() {
     // It gets no bootstrap node.
     let mut daemon = Daemon::with_data(dir.path(), None);
     assert_eq!(daemon.id, id);
-    daemon.logs("joined the network");
+    daemon.wait_for_log("joined the network");
     let at = format!("--bootstrap={}", daemon.address);
     let found = run(&["find-node", &neighbour.id, &at, "--json"]).json();
     assert_eq!(found["addresses"][0], neighbour.address.as_str());
@@ -61,13 +61,13 @@ fn a_daemon_killed_soon_after_its_start_keeps_its_contacts() {
     });
     daemon.kill();
     let mut daemon = Daemon::with_data(dir.path(), None);
-    daemon.logs("joined the network");
+    daemon.wait_for_log("joined the network");
 }
 
 #[test]
 fn a_daemon_without_a_data_directory_says_that_nothing_is_saved() {
     let mut daemon = Daemon::start::<&str>(&[]);
-    daemon.logs("not saved");
+    daemon.wait_for_log("not saved");
     let (code, last) = daemon.stop(Signal::SIGTERM);
     assert_eq!((code, last["stopped"].as_bool()), (Some(0), Some(true)));
 }
@@ -77,11 +77,11 @@ fn a_daemon_retries_until_its_bootstrap_node_runs() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let mut daemon = Daemon::start(&["--bootstrap", &address]);
-    daemon.logs("could not join");
+    daemon.wait_for_log("could not join");
     drop(silent);
     let mut late = Daemon::start_at::<&str>(&address, &[]);
-    daemon.logs("joined the network");
-    late.knows(&daemon.id);
+    daemon.wait_for_log("joined the network");
+    late.wait_for_contact(&daemon.id);
 }
 
 #[test]

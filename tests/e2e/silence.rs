@@ -78,7 +78,7 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     let (killed, other) = (node(LOOPBACK).await, node(LOOPBACK).await);
     let port = killed.local().address.sockets()[0];
     let mut proxy = Proxy::between(port, other.local().address.sockets()[0]).await;
-    let door = Contact::new(other.id(), proxy.address.into());
+    let entry_point = Contact::new(other.id(), proxy.address.into());
     let there = Contact::new(killed.id(), proxy.address.into());
     soon(killed.bootstrap(&[proxy.address.into()])).await.unwrap();
     soon(killed.put("something", PutOptions::default()))
@@ -96,7 +96,7 @@ async fn datagrams_after(silenced: bool, end: End) -> u64 {
     if silenced {
         // Both nodes still try to send.
         let (asked, answered) =
-            soon(async { tokio::join!(killed.ping(door), other.ping(there.clone())) }).await;
+            soon(async { tokio::join!(killed.ping(entry_point), other.ping(there.clone())) }).await;
         assert!(asked.is_err() && answered.is_err());
     }
     match end {

@@ -27,7 +27,7 @@ fn a_running_node_reports_its_health_and_its_peers() {
     assert!(text(&alone["problems"][0]).contains("--bootstrap"), "{alone}");
 
     let second = Daemon::start(&["--bootstrap", first.address.as_str()]);
-    first.knows(&second.id);
+    first.wait_for_contact(&second.id);
     let healthy = status(&["--json"]).json();
     assert_eq!(
         (&healthy["health"], &healthy["problems"], &healthy["contacts"]),
@@ -61,7 +61,7 @@ fn commands_use_a_running_node_in_either_role() {
     for role in ["server", "client"] {
         let data = dir.path().join(role);
         let mut node = Daemon::start(&["--network", "mine", "--role", role, "--data", path(&data), &at]);
-        node.logs("joined the network");
+        node.wait_for_log("joined the network");
         let put = run_with_input(&["put", "--json", "--data", path(&data), "-"], role.as_bytes());
         let key = text(&put.json()["key"]);
         let got = finish(kad_node().env("KAD_DATA", &data).args(["get", &key]));
@@ -103,8 +103,8 @@ fn a_running_node_sends_the_requests_of_commands_and_stays_a_server() {
     store_and_fetch(b"the node has no peer, and stores it", 1);
 
     let mut peer = Daemon::with_data(other.path(), Some(&node));
-    peer.knows(&node.id);
-    node.knows(&peer.id);
+    peer.wait_for_contact(&node.id);
+    node.wait_for_contact(&peer.id);
     let file = noise(1, 200_000);
     store_and_fetch(&file, 2);
     let ask_peer = |command| run(&[command, "--json", "--data", path(other.path())]).json();
@@ -213,7 +213,7 @@ fn prometheus_finds_every_metric_of_the_alerts_and_of_the_dashboard() {
     let dir = tempfile::tempdir().unwrap();
     let mut node = Daemon::start(&["--metrics", "127.0.0.1:0", "--data", path(dir.path())]);
     let _peer = Daemon::start(&["--bootstrap", node.address.as_str()]);
-    node.logs("metrics are served");
+    node.wait_for_log("metrics are served");
     let logged = node.logged("metrics are served")[0].to_owned();
     let at = logged
         .split_once("http://")

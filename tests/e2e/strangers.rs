@@ -47,7 +47,7 @@ fn only_the_owner_can_read_a_data_directory_and_an_exposed_key_gives_a_warning()
     // Contacts are saved only if there are some.
     let first = Daemon::start::<&str>(&[]);
     let mut daemon = Daemon::with_data(&data, Some(&first));
-    daemon.logs("joined the network");
+    daemon.wait_for_log("joined the network");
     assert_eq!(mode(&data), 0o700);
     assert_eq!(daemon.stop(Signal::SIGTERM).0, Some(0));
     let files: Vec<_> = fs::read_dir(&data)

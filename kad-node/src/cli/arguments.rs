@@ -12,7 +12,7 @@ use kad_node::{Node, NodeError, Peer, PutOptions, Scope};
 use serde::{Deserialize, Serialize};
 
 use super::bootstrap::Bootstrap;
-use super::config::{ConfigFile, given_or};
+use super::config::{Settings, given_or};
 use super::control::{self, ControlClient, Request};
 use super::key::read_key;
 use super::parse::parse_duration;
@@ -136,8 +136,8 @@ impl ClientArgs {
         if self.data.is_none() && (self.join.mainline || self.join.has_bootstrap()?) {
             return Ok(None);
         }
-        let named = control::named(self.data.as_ref());
-        Ok(match (named, &control::running()[..]) {
+        let named = control::given_directory(self.data.as_ref());
+        Ok(match (named, &control::running_nodes()[..]) {
             (None, [data]) if self.join.network == NetworkArgs::default() => Some(data.clone()),
             (named, _) => named,
         })
@@ -163,7 +163,7 @@ impl ClientArgs {
 
     /// The settings of the command's own node. It joins through the given bootstrap nodes, or else through a running
     /// node, or else through mDNS.
-    pub(crate) async fn settings(&self) -> Result<ConfigFile, Failure> {
+    pub(crate) async fn settings(&self) -> Result<Settings, Failure> {
         let Some(data) = self.running_node()? else {
             return self.join.settings();
         };
@@ -187,8 +187,8 @@ impl ClientArgs {
 
 impl NetworkArgs {
     /// The config file, or the defaults, overridden by these flags.
-    pub(crate) fn settings(&self) -> Result<ConfigFile, Failure> {
-        let file = self.config.as_deref().map(ConfigFile::read).transpose()?;
+    pub(crate) fn settings(&self) -> Result<Settings, Failure> {
+        let file = self.config.as_deref().map(Settings::read).transpose()?;
         let mut settings = file.unwrap_or_default();
         settings.network = self.network.clone().unwrap_or(settings.network);
         settings.network_secret_file = self.network_secret_file.clone().or(settings.network_secret_file);
@@ -196,7 +196,7 @@ impl NetworkArgs {
     }
 
     /// The arguments that select the same network in another process on this machine.
-    pub(crate) fn resolved(&self, settings: &ConfigFile) -> Self {
+    pub(crate) fn resolved(&self, settings: &Settings) -> Self {
         let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
         Self {
             network: Some(settings.network.clone()),
@@ -223,7 +223,7 @@ impl JoinArgs {
     }
 
     /// The config file, or the defaults, overridden by these flags.
-    pub(crate) fn settings(&self) -> Result<ConfigFile, Failure> {
+    pub(crate) fn settings(&self) -> Result<Settings, Failure> {
         let mut settings = self.network.settings()?;
         settings.bootstrap = given_or(&self.bootstrap()?, &settings.bootstrap);
         settings.mainline |= self.mainline;

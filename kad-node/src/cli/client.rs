@@ -11,16 +11,16 @@ use kad_core::{Key, Keypair, NodeId, PublicKey};
 use kad_node::{Builder, Mdns, Node, Role, RoleChoice, Scope};
 
 use super::arguments::ClientArgs;
-use super::config::ConfigFile;
+use super::config::Settings;
 use super::control::{ControlClient, Request};
-use super::key::own_key;
+use super::key::client_key;
 use super::progress::Progress;
 use super::proxy::Proxy;
-use super::reply::{CommandResult, Failure, NEGATIVE, notice};
-use super::signals::Stop;
+use super::reply::{CommandResult, EXIT_FAILURE, Failure, notice};
+use super::signals::Signals;
 
 /// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered dials.
-const LEAVE_WITHIN: Duration = Duration::from_millis(250);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Runs `work` through the running node. Without one, joins the network with a [`dht_client`].
 pub(crate) async fn with_node(
@@ -52,7 +52,7 @@ pub(crate) async fn with_own_node<T>(
         }
         Ok(node)
     };
-    let node = Stop::new()?.interruptible(join).await?;
+    let node = Signals::new()?.interruptible(join).await?;
     run(&node, pending(), work).await
 }
 
@@ -66,12 +66,12 @@ pub(crate) async fn run<T>(
         biased;
         failure = failure => Err(failure),
         result = work(node) => result,
-        () = node.ended() => Err(Failure::negative(
+        () = node.ended() => Err(Failure::new(
             "the node has stopped unexpectedly; run the command again with RUST_LOG=error to see why",
         )),
     };
     // A client has nothing to save.
-    let _ = tokio::time::timeout(LEAVE_WITHIN, node.shutdown()).await;
+    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
     result
 }
 
@@ -82,13 +82,13 @@ pub(crate) fn client(builder: Builder, keypair: Keypair) -> Builder {
 }
 
 /// A node that only sends DHT requests.
-pub(crate) fn dht_client(settings: &ConfigFile) -> Result<Builder, Failure> {
+pub(crate) fn dht_client(settings: &Settings) -> Result<Builder, Failure> {
     // With a bootstrap node, the command does not wait for mDNS.
     let mdns = match settings.bootstrap.is_empty() {
         true => Mdns::Hear,
         false => Mdns::Off,
     };
-    Ok(client(settings.builder(mdns)?, own_key(None)?))
+    Ok(client(settings.builder(mdns)?, client_key(None)?))
 }
 
 /// Starts a node whose requests the running node sends. It fills no buckets. The future resolves if the running node
@@ -97,7 +97,7 @@ async fn spawn_proxied(
     args: &ClientArgs,
     data: &Path,
 ) -> Result<(Node, BoxFuture<'static, Failure>), Failure> {
-    let keypair = own_key(None)?;
+    let keypair = client_key(None)?;
     let id = keypair.node_id();
     let mut control = ControlClient::connect(data).await?;
     let membership = args
@@ -126,7 +126,7 @@ async fn spawn_proxied(
             "the node that runs with {data} reaches no peer; 'kad-node status --data {data}' says why"
         )));
     }
-    let stopped = Failure::negative(format!(
+    let stopped = Failure::new(format!(
         "the node that runs with {data} has stopped; start it, and run the command again"
     ));
     Ok((node, connection.map(|_| stopped).boxed()))
@@ -134,16 +134,20 @@ async fn spawn_proxied(
 
 /// File keys, node ids and public keys all have 64 hexadecimal digits. If an operation on `digits` has failed with exit
 /// status 1, this looks them up as each kind, and adds a hint about what they are.
-pub(crate) async fn hint_at_kind(node: &Node, digits: [u8; 32], failure: Failure) -> Failure {
-    if failure.code != NEGATIVE {
+pub(crate) async fn with_kind_hint(node: &Node, digits: [u8; 32], failure: Failure) -> Failure {
+    if failure.code != EXIT_FAILURE {
         return failure;
     }
     let (key, id) = (Key::from_bytes(digits), NodeId::from_bytes(digits));
     let hashed = NodeId::from_public_key(&PublicKey::from_bytes(digits));
     match tokio::join!(node.get(key), node.find_node(id), node.find_node(hashed)) {
-        (_, Ok(Some(_)), _) => failure.and("this is the id of a node, which 'kad-node find-node' takes"),
-        (.., Ok(Some(_))) => failure.and(&format!("this is the public key of a node, whose id is {hashed}")),
-        (Ok(Some(_)), ..) => failure.and("this is the key of a file, which 'kad-node get' takes"),
+        (_, Ok(Some(_)), _) => {
+            failure.with_hint("this is the id of a node, which 'kad-node find-node' takes")
+        }
+        (.., Ok(Some(_))) => {
+            failure.with_hint(&format!("this is the public key of a node, whose id is {hashed}"))
+        }
+        (Ok(Some(_)), ..) => failure.with_hint("this is the key of a file, which 'kad-node get' takes"),
         _ => failure,
     }
 }
@@ -171,10 +175,7 @@ mod tests {
             pending::<CommandResult>().await
         });
         let failure = outcome.await.unwrap_err();
-        assert!(
-            failure.sentence.starts_with("the node has stopped"),
-            "{failure:?}"
-        );
-        assert_eq!(failure.code, NEGATIVE);
+        assert!(failure.message.starts_with("the node has stopped"), "{failure:?}");
+        assert_eq!(failure.code, EXIT_FAILURE);
     }
 }

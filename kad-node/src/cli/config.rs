@@ -17,7 +17,7 @@ use kad_store::Limits;
 use serde::{Deserialize, Deserializer, de};
 
 use super::bootstrap::Bootstrap;
-use super::forward::spec::{Admitted, Target};
+use super::forward::spec::{AllowedPeer, Target};
 use super::key::read_secret;
 use super::parse::parse_duration;
 use super::reply::Failure;
@@ -28,7 +28,7 @@ const MAX_BYTES: u64 = 1 << 20;
 /// The keys of the config file. The `settings` methods of the arguments apply the flags to them.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(crate) struct ConfigFile {
+pub(crate) struct Settings {
     pub(crate) listen: Vec<SocketAddr>,
     #[serde(deserialize_with = "parsed_list")]
     pub(crate) bootstrap: Vec<Bootstrap>,
@@ -52,14 +52,14 @@ pub(crate) struct ConfigFile {
     #[serde(deserialize_with = "parsed_list")]
     pub(crate) allow_forward: Vec<Target>,
     #[serde(deserialize_with = "parsed_list")]
-    pub(crate) from: Vec<Admitted>,
+    pub(crate) from: Vec<AllowedPeer>,
     #[serde(with = "ParametersTable")]
     pub(crate) parameters: Parameters,
     limits: LimitsTable,
     intervals: IntervalsTable,
 }
 
-impl Default for ConfigFile {
+impl Default for Settings {
     fn default() -> Self {
         Self {
             listen: Vec::new(),
@@ -212,12 +212,12 @@ pub(crate) fn given_or<T: Clone>(given: &[T], configured: &[T]) -> Vec<T> {
     if given.is_empty() { configured } else { given }.to_vec()
 }
 
-impl ConfigFile {
+impl Settings {
     /// Reads and checks a file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let name = path.display();
         let unreadable =
-            |why: String| Failure::usage(format!("the config file {name} cannot be used: {why}"));
+            |reason: String| Failure::usage(format!("the config file {name} cannot be used: {reason}"));
         let missing = |error| unreadable(format!("{error}; give the path of a TOML file with --config"));
         let size = fs::metadata(path).map_err(missing)?.len();
         if size > MAX_BYTES {
@@ -272,7 +272,7 @@ impl ConfigFile {
         };
         let hint = "give the file that all nodes of the network have with --network-secret-file, or make the first one \
                     with 'kad-node key new --out FILE'";
-        let keypair = read_secret(path).map_err(|error| Failure::usage(error).and(hint))?;
+        let keypair = read_secret(path).map_err(|error| Failure::usage(error).with_hint(hint))?;
         Ok(builder.network_secret(NetworkSecret::new(keypair.secret())))
     }
 
@@ -371,15 +371,15 @@ mod tests {
 
     #[test]
     fn the_example_as_it_stands_changes_nothing() {
-        let file: ConfigFile = toml::from_str(EXAMPLE).unwrap();
-        assert_eq!(format!("{file:?}"), format!("{:?}", ConfigFile::default()));
+        let file: Settings = toml::from_str(EXAMPLE).unwrap();
+        assert_eq!(format!("{file:?}"), format!("{:?}", Settings::default()));
     }
 
     #[test]
     fn the_example_shows_the_default_of_every_key() {
-        let file: ConfigFile = toml::from_str(&all()).unwrap();
+        let file: Settings = toml::from_str(&all()).unwrap();
         file.check().unwrap();
-        let default = ConfigFile::default();
+        let default = Settings::default();
         assert_eq!(format!("{:?}", file.limits()), format!("{:?}", Limits::default()));
         assert_eq!(format!("{:?}", file.core()), format!("{:?}", Config::default()));
         for (shown, default) in [
@@ -426,7 +426,7 @@ mod tests {
                 table => format!("[{table}]\nunknown = 1"),
             };
             // The error lists the known keys.
-            let error = toml::from_str::<ConfigFile>(&unknown).unwrap_err().to_string();
+            let error = toml::from_str::<Settings>(&unknown).unwrap_err().to_string();
             let (_, known) = error.split_once("expected one of ").unwrap();
             let shown = if table.is_empty() {
                 &shown
@@ -441,7 +441,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_line() {
-        let error = |text: &str| located(text, &toml::from_str::<ConfigFile>(text).unwrap_err());
+        let error = |text: &str| located(text, &toml::from_str::<Settings>(text).unwrap_err());
         let unknown = error("relay = true\nports = [1]\n");
         assert!(
             unknown.starts_with("line 2: ") && unknown.contains("listen"),
@@ -459,7 +459,7 @@ mod tests {
     #[test]
     fn a_full_table_has_the_size_and_interval_of_the_file() {
         let text = "table = \"full\"\n[limits]\ntable_contacts = 500\n[intervals]\ncrawl = \"10m\"";
-        let file: ConfigFile = toml::from_str(text).unwrap();
+        let file: Settings = toml::from_str(text).unwrap();
         let full = FullTable::default()
             .contacts(500)
             .crawl_interval(Duration::from_secs(600));
@@ -477,7 +477,7 @@ mod tests {
             "[limits]\ntable_contacts = 49153",
         ] {
             assert!(
-                toml::from_str::<ConfigFile>(text).unwrap().check().is_err(),
+                toml::from_str::<Settings>(text).unwrap().check().is_err(),
                 "{text}"
             );
         }

@@ -15,39 +15,39 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::arguments::PeerArgs;
-use super::client::{client, hint_at_kind, with_own_node};
-use super::config::ConfigFile;
-use super::forward::serve::{ForwardArgs, refusal_reason};
+use super::client::{client, with_kind_hint, with_own_node};
+use super::config::Settings;
+use super::forward::serve::{ForwardPolicy, refusal_reason};
 use super::forward::{request, spec::Target};
 use super::invitation;
-use super::key::own_key;
+use super::key::client_key;
 use super::parse::{parse_listen, parse_protocol};
 use super::paths::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
-use super::reply::{self, Answer, CommandResult, Failure, aside, aside_json, notice};
-use super::signals::Stop;
+use super::reply::{self, CommandResult, Failure, Output, eprint_json, eprint_line, notice};
+use super::signals::Signals;
 
 /// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
 /// data, so that the peer may be any application.
-const PIPE: &str = "nautilus-kad/pipe/2";
+const PIPE_PROTOCOL: &str = "nautilus-kad/pipe/2";
 
 /// Limit on the search for an unknown peer. A node publishes its addresses some seconds after it has joined, and both
 /// ends may be started at the same time.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between two lookups of an unknown peer.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Limit on the time until a connected peer opens its streams. Other peers wait meanwhile.
-const STREAM_WITHIN: Duration = Duration::from_secs(10);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Refused peers that are sent the reason at a time. Connections of further ones are closed without it.
 const MAX_REFUSED: usize = 16;
 
 /// How long `listen` waits for the publication of its peer record before it prints the invitation. It takes two seconds
 /// after the node has joined.
-const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
@@ -63,7 +63,7 @@ pub(crate) struct ConnectArgs {
     #[arg(value_name = "INVITATION|ID")]
     peer: String,
     /// Protocol that the peer listens for, at most 64 bytes; for other applications than 'kad-node listen'
-    #[arg(default_value = PIPE, value_parser = parse_protocol)]
+    #[arg(default_value = PIPE_PROTOCOL, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Connect to a TCP port of the peer's machine or network, if the peer allows that
     #[arg(long, value_name = "[HOST:]PORT", conflicts_with = "protocol")]
@@ -73,39 +73,40 @@ pub(crate) struct ConnectArgs {
 }
 
 /// A node that connects to peers, also through NATs.
-pub(super) fn dialer(settings: &ConfigFile, keypair: Keypair) -> Result<Builder, Failure> {
+pub(super) fn dialer(settings: &Settings, keypair: Keypair) -> Result<Builder, Failure> {
     Ok(client(settings.builder(Mdns::Hear)?, keypair).reach(true))
 }
 
 /// Connects to a peer. Also returns the time that it took to find its addresses.
-pub(super) async fn reach(
+pub(super) async fn dial(
     node: &Node,
     id: NodeId,
     protocol: Protocol,
 ) -> Result<(Connection, Duration), Failure> {
     notice(&format!("this is {}, looking for {id}", node.id()));
     let _progress = Progress::waiting("connecting");
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut unknown_since = None;
     loop {
         let attempt = async {
             node.peer_record(id).await?;
-            let found = began.elapsed();
+            let found = started_at.elapsed();
             // `connect` reads the peer record again if its addresses fail.
             Ok::<_, ConnectError>((node.connect(id, protocol.clone()).await?, found))
         };
         match attempt.await {
             // A new node has not published its addresses yet.
             Err(ConnectError::NotFound { .. } | ConnectError::Stopped { .. })
-                if unknown_since.get_or_insert_with(Instant::now).elapsed() + AGAIN_AFTER < FOUND_WITHIN =>
+                if unknown_since.get_or_insert_with(Instant::now).elapsed() + RETRY_DELAY
+                    < LOOKUP_TIMEOUT =>
             {
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error @ ConnectError::NotFound { .. }) => {
-                return Err(hint_at_kind(node, id.to_bytes(), error.into()).await);
+                return Err(with_kind_hint(node, id.to_bytes(), error.into()).await);
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
-                return Err(Failure::from(error).and(&must_name(node.id())));
+                return Err(Failure::from(error).with_hint(&admission_hint(node.id())));
             }
             reached => return Ok(reached?),
         }
@@ -114,44 +115,42 @@ pub(super) async fn reach(
 
 pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
     let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::new()?;
     let builder = dialer(&args.own.client.settings().await?, keypair)?;
     // After a signal, the node still shuts down, which notifies the peer at once.
     with_own_node(builder, async |node| {
-        stop.interruptible(pipe_to(node, id, args)).await
+        signals.interruptible(pipe_to(node, id, args)).await
     })
     .await
 }
 
 async fn pipe_to(node: &Node, id: NodeId, args: ConnectArgs) -> CommandResult {
     // In the protocols of this program, the peer sends the reason why it refuses a connection.
-    let is_foreign = args.to.is_none() && args.protocol.as_str() != PIPE;
+    let is_foreign = args.to.is_none() && args.protocol.as_str() != PIPE_PROTOCOL;
     let protocol = args.to.as_ref().map_or(args.protocol, |_| request::protocol());
-    let began = Instant::now();
-    let (connection, found) = reach(node, id, protocol).await?;
-    let path_log = PathLog::follow(&connection, began, Some(found));
+    let started_at = Instant::now();
+    let (connection, found) = dial(node, id, protocol).await?;
+    let path_log = PathLog::follow(&connection, started_at, Some(found));
     let piping = async {
-        let pipe = open(&connection, args.to.as_ref())
-            .await
-            .map_err(Failure::negative)?;
+        let pipe = open(&connection, args.to.as_ref()).await.map_err(Failure::new)?;
         pipe.run(connection.clone(), &mut tokio::io::stdin(), &path_log)
             .await
     };
     match piping.await {
-        Ok(()) => Ok(Answer::json_only(path_log.json(id))),
-        Err(failure) if is_foreign && !path_log.has_received() && was_turned_away(&connection) => {
-            Err(failure.and(&must_name(node.id())))
+        Ok(()) => Ok(Output::json_only(path_log.json(id))),
+        Err(failure) if is_foreign && !path_log.has_received() && was_refused(&connection) => {
+            Err(failure.with_hint(&admission_hint(node.id())))
         }
         Err(failure) => Err(failure),
     }
 }
 
 /// The hint for a peer that closes a connection without a reason.
-fn must_name(own: NodeId) -> String {
+fn admission_hint(own: NodeId) -> String {
     format!("connect with the invitation that the peer prints, or add this id to its --from: {own}")
 }
 
-fn was_turned_away(connection: &Connection) -> bool {
+fn was_refused(connection: &Connection) -> bool {
     matches!(
         connection.closed().now_or_never(),
         Some(ConnectionError::ClosedByPeer | ConnectionError::Forgotten)
@@ -160,12 +159,12 @@ fn was_turned_away(connection: &Connection) -> bool {
 
 /// Opens a pipe, to a port at the peer if one is given.
 async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> {
-    if connection.protocol().as_str() == PIPE {
+    if connection.protocol().as_str() == PIPE_PROTOCOL {
         return confirmed::Streams::open(connection).await.map(Pipe::Confirmed);
     }
     let mut stream = connection.open().await?;
     if let Some(target) = to {
-        request::ask(&mut stream, target)
+        request::send(&mut stream, target)
             .await?
             .map_err(io::Error::other)?;
     }
@@ -183,7 +182,7 @@ async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> 
                   With --json, standard error has an object with id, protocol and invitation, and one for each peer.")]
 pub(crate) struct ListenArgs {
     /// Protocol to listen for, at most 64 bytes
-    #[arg(default_value = PIPE, value_parser = parse_protocol)]
+    #[arg(default_value = PIPE_PROTOCOL, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Accept the next peer after one disconnects
     #[arg(long)]
@@ -192,18 +191,18 @@ pub(crate) struct ListenArgs {
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
     #[command(flatten)]
-    forward: ForwardArgs,
+    forward: ForwardPolicy,
     #[command(flatten)]
     own: PeerArgs,
 }
 
 pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
     args.forward = args.forward.or(&args.own.client.join.network.settings()?);
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::new()?;
     let settings = args.own.client.settings().await?;
     let mut builder = client(
         settings.builder(Mdns::Auto)?,
-        own_key(args.own.identity.as_deref())?,
+        client_key(args.own.identity.as_deref())?,
     )
     .reach(true)
     .peer_record(true)
@@ -213,7 +212,10 @@ pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
         builder = builder.role(RoleChoice::Auto);
     }
     let builder = args.listen.iter().copied().fold(builder, Builder::listen);
-    with_own_node(builder, async |node| stop.interruptible(serve(node, args)).await).await
+    with_own_node(builder, async |node| {
+        signals.interruptible(serve(node, args)).await
+    })
+    .await
 }
 
 /// Prints the invitation, and exchanges data with one peer, or with one after another.
@@ -225,14 +227,14 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
     notice(&format!("listening as {}", node.id()));
     if invitation.is_some() {
         // A peer that connects earlier does not find this node, and has to retry.
-        let _ = timeout(PUBLISHED_WITHIN, node.published()).await;
+        let _ = timeout(PUBLISH_TIMEOUT, node.published()).await;
     }
     if reply::is_json() {
-        aside_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
+        eprint_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
     } else if let Some(invitation) = invitation {
         match protocol {
-            PIPE => aside(&format!("at the peer: kad-node connect {invitation}")),
-            _ => aside(&format!("at the peer: kad-node connect {invitation} {protocol}")),
+            PIPE_PROTOCOL => eprint_line(&format!("at the peer: kad-node connect {invitation}")),
+            _ => eprint_line(&format!("at the peer: kad-node connect {invitation} {protocol}")),
         }
     }
     let mut stdin = tokio::io::stdin();
@@ -241,8 +243,8 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
         let connection = listener.accept().await.ok_or(NodeError::Stopped)?;
         let peer = connection.peer();
         if !policy.admits(peer) {
-            aside(&policy.refusal_warning(peer));
-            if protocol == PIPE
+            eprint_line(&policy.refusal_warning(peer));
+            if protocol == PIPE_PROTOCOL
                 && let Ok(permit) = refused.clone().try_acquire_owned()
             {
                 tokio::spawn(async move {
@@ -258,16 +260,16 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
             Ok(pipe) => pipe,
             // This does not end the command, with or without --keep.
             Err(reason) => {
-                aside(&format!("{peer} opened no stream: {reason}"));
+                eprint_line(&format!("{peer} opened no stream: {reason}"));
                 continue;
             }
         };
         let result = pipe.run(connection, &mut stdin, &path_log).await;
         match result.map(|()| path_log.json(peer)) {
-            result if !args.keep => return result.map(Answer::json_only),
-            Ok(report) if reply::is_json() => aside_json(&report),
+            result if !args.keep => return result.map(Output::json_only),
+            Ok(report) if reply::is_json() => eprint_json(&report),
             Ok(_) => {}
-            Err(failure) => aside(&format!("{peer}: {}", failure.sentence)),
+            Err(failure) => eprint_line(&format!("{peer}: {}", failure.message)),
         }
     }
 }
@@ -275,13 +277,13 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
 /// Accepts the streams of a peer.
 async fn accept(connection: &Connection) -> Result<Pipe, String> {
     let opening = async {
-        if connection.protocol().as_str() == PIPE {
+        if connection.protocol().as_str() == PIPE_PROTOCOL {
             return confirmed::Streams::accept(connection).await.map(Pipe::Confirmed);
         }
         Ok(Pipe::Plain(connection.accept().await?))
     };
-    match timeout(STREAM_WITHIN, opening).await {
+    match timeout(STREAM_TIMEOUT, opening).await {
         Ok(opened) => opened.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{} s have passed", STREAM_WITHIN.as_secs())),
+        Err(_) => Err(format!("{} s have passed", STREAM_TIMEOUT.as_secs())),
     }
 }

@@ -21,11 +21,11 @@ pub(crate) const SOCKET: &str = "control";
 pub(crate) const NEW_SOCKET: &str = "control.new";
 
 /// Limit on a response in bytes: three times the longest list of pinned files.
-const MAX_ANSWER: u64 = 64 << 20;
+const MAX_RESPONSE: u64 = 64 << 20;
 
 /// Listing the pins reads all of the node's own records. That takes seconds with a full store of the default size, and minutes on
 /// a slow disk.
-const ANSWER_WITHIN: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A request to a running node. Keys are hexadecimal.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,10 +60,10 @@ impl NodeArgs {
 
     /// The data directory. `configured` is that of the config file.
     pub(crate) fn directory(&self, configured: Option<&PathBuf>) -> Result<PathBuf, Failure> {
-        if let Some(data) = named(self.data.as_ref()).or_else(|| configured.cloned()) {
+        if let Some(data) = given_directory(self.data.as_ref()).or_else(|| configured.cloned()) {
             return Ok(data);
         }
-        match &running()[..] {
+        match &running_nodes()[..] {
             [data] => Ok(data.clone()),
             [] => Err(Failure::usage(
                 "no running node with a data directory was found; give the directory of a node with --data DIR",
@@ -71,21 +71,21 @@ impl NodeArgs {
             several => {
                 let names: Vec<_> = several.iter().map(|data| data.to_string_lossy()).collect();
                 let hint = format!("choose one with --data: {}", names.join(", "));
-                Err(Failure::usage("this user runs several nodes").and(&hint))
+                Err(Failure::usage("this user runs several nodes").with_hint(&hint))
             }
         }
     }
 }
 
 /// The data directory of the flag or of KAD_DATA.
-pub(crate) fn named(flag: Option<&PathBuf>) -> Option<PathBuf> {
+pub(crate) fn given_directory(flag: Option<&PathBuf>) -> Option<PathBuf> {
     let variable = || std::env::var_os("KAD_DATA").filter(|data| !data.is_empty());
     flag.cloned().or_else(|| variable().map(PathBuf::from))
 }
 
 /// The data directories of this user's running nodes. Nodes of other users are ignored, because they could lead commands
 /// into their own network. Empty on systems other than Linux, or if `KAD_DATA` is set.
-pub(crate) fn running() -> Vec<PathBuf> {
+pub(crate) fn running_nodes() -> Vec<PathBuf> {
     if std::env::var_os("KAD_DATA").is_some() {
         return Vec::new();
     }
@@ -129,7 +129,7 @@ impl<'a> ControlClient<'a> {
                 "{name} is a file; give the data directory of a node with --data"
             ))
         } else {
-            Failure::negative(format!(
+            Failure::new(format!(
                 "no node runs with {name}; start it with 'kad-node run --data {name}'"
             ))
         })
@@ -138,13 +138,13 @@ impl<'a> ControlClient<'a> {
     pub(crate) async fn request(&mut self, request: Request) -> CommandResult {
         let exchange = async {
             write_line(&mut self.stream, &request).await?;
-            let response = read_line(&mut self.stream, MAX_ANSWER).await?;
+            let response = read_line(&mut self.stream, MAX_RESPONSE).await?;
             io::Result::Ok(serde_json::from_slice(&response)?)
         };
-        let reason = match tokio::time::timeout(ANSWER_WITHIN, exchange).await {
+        let reason = match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
             Ok(Ok(response)) => return response,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("{} s have passed", ANSWER_WITHIN.as_secs()),
+            Err(_) => format!("{} s have passed", RESPONSE_TIMEOUT.as_secs()),
         };
         let data = self.data.display();
         Err(Failure::usage(format!(

@@ -9,8 +9,8 @@ use super::arguments::ClientArgs;
 use super::client::{dht_client, with_own_node};
 use super::parse::parse_count;
 use super::progress::Progress;
-use super::reply::{Answer, CommandResult};
-use super::signals::Stop;
+use super::reply::{CommandResult, Output};
+use super::signals::Signals;
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node crawl --bootstrap 192.0.2.7:4000\n  \
@@ -39,18 +39,18 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         .parallel(args.parallel)
         .max_nodes(args.max_nodes);
     // A signal before the crawl begins ends the command; a later one ends only the crawl.
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::new()?;
     with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
         let mut signal = None;
-        let stopped = async { signal = Some(stop.signal().await) };
+        let stopped = async { signal = Some(signals.recv().await) };
         let bar = Progress::nodes("crawling");
-        let watch = |at: CrawlProgress| bar.count(at.settled, at.heard);
+        let watch = |at: CrawlProgress| bar.set_count(at.settled, at.heard);
         let crawl = node.crawl_until(options, stopped, watch).await?;
         drop(bar);
-        let answer = Answer::new(report::json(&crawl), report::text(&crawl));
+        let output = Output::new(report::report_json(&crawl), report::report_text(&crawl));
         Ok(match signal {
-            Some(signal) => answer.ended_by(signal),
-            None => answer,
+            Some(signal) => output.interrupted_by(signal),
+            None => output,
         })
     })
     .await

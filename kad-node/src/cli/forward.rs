@@ -22,16 +22,16 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::link::Link;
-use self::spec::{Spec, Target};
+use self::link::SharedConnection;
+use self::spec::{ForwardSpec, Target};
 use super::arguments::PeerArgs;
 use super::client::with_own_node;
-use super::connect::{dialer, reach};
+use super::connect::{dial, dialer};
 use super::invitation;
 use super::paths::PathLog;
-use super::pipe::{Local, splice};
-use super::reply::{self, Answer, CommandResult, Failure, aside};
-use super::signals::Stop;
+use super::pipe::{LocalSocket, splice};
+use super::reply::{self, CommandResult, Failure, Output, eprint_line};
+use super::signals::Signals;
 
 /// TCP connections that are forwarded at a time: the limit on streams of a connection. The next one waits.
 const MAX_FORWARDED: usize = 64;
@@ -40,10 +40,10 @@ const MAX_FORWARDED: usize = 64;
 const ATTEMPTS: u32 = 2;
 
 /// Limit on the wait for a free stream. The peer allows another one some round trips after the last one was closed.
-const OPENED_WITHIN: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay after a failed accept, which means that the process has too many open files.
-const PAUSE: Duration = Duration::from_millis(200);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(
@@ -53,29 +53,29 @@ const PAUSE: Duration = Duration::from_millis(200);
                   there, or 'kad-node listen --allow-forward 22', which prints an invitation. Ctrl-C ends the command. With \
                   --json, the first line of output has the local addresses, and the last line has statistics."
 )]
-pub(crate) struct ForwardingArgs {
+pub(crate) struct ForwardArgs {
     /// Id of the peer, or the invitation that it prints
     #[arg(value_name = "ID|INVITATION")]
     peer: String,
     /// Local port and the target port at the peer, as in `ssh -L`; port 0 is any free port
     #[arg(value_name = "[ADDRESS:]PORT:[HOST:]PORT", required = true)]
-    forwards: Vec<Spec>,
+    forwards: Vec<ForwardSpec>,
     #[command(flatten)]
     own: PeerArgs,
 }
 
-pub(crate) async fn forward(args: ForwardingArgs) -> CommandResult {
+pub(crate) async fn forward(args: ForwardArgs) -> CommandResult {
     let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::new()?;
     // A port in use is reported before the first request.
     let mut listening = Vec::new();
     for mut spec in args.forwards {
         let failed = |error: io::Error| {
-            let remedy = match error.kind() {
+            let hint = match error.kind() {
                 io::ErrorKind::AddrNotAvailable => "give an address of this machine, or leave it out",
                 _ => "give another local port (0 is any free port)",
             };
-            Failure::usage(format!("{} cannot be used: {error}; {remedy}", spec.local))
+            Failure::usage(format!("{} cannot be used: {error}; {hint}", spec.local))
         };
         let listener = TcpListener::bind(spec.local).await.map_err(failed)?;
         spec.local = listener.local_addr().map_err(failed)?;
@@ -83,14 +83,14 @@ pub(crate) async fn forward(args: ForwardingArgs) -> CommandResult {
     }
     let builder = dialer(&args.own.client.settings().await?, keypair)?;
     with_own_node(builder, async move |node| {
-        let began = Instant::now();
-        let (connection, found) = stop.interruptible(reach(node, id, request::protocol())).await?;
+        let started_at = Instant::now();
+        let (connection, found) = signals.interruptible(dial(node, id, request::protocol())).await?;
         announce(id, listening.iter().map(|(_, spec)| spec));
         let forwarder = Arc::new(Forwarder {
             node: node.clone(),
             id,
-            path_log: PathLog::follow(&connection, began, Some(found)),
-            link: Link::new(connection),
+            path_log: PathLog::follow(&connection, started_at, Some(found)),
+            link: SharedConnection::new(connection),
             permits: Arc::new(Semaphore::new(MAX_FORWARDED)),
             done: AtomicU64::default(),
             failed: AtomicU64::default(),
@@ -100,7 +100,7 @@ pub(crate) async fn forward(args: ForwardingArgs) -> CommandResult {
             .map(|((listener, spec), tasks)| forwarder.clone().accept(listener, spec.target, tasks));
         tokio::select! {
             _ = join_all(accepting) => {}
-            _ = stop.signal() => {}
+            _ = signals.recv() => {}
         }
         // Connections that have just ended are still counted.
         for forwarded in &mut forwarded {
@@ -112,26 +112,26 @@ pub(crate) async fn forward(args: ForwardingArgs) -> CommandResult {
         fields["connections"] = done.into();
         fields["failed"] = failed.into();
         let text = format!("{done} connections were forwarded, {failed} failed");
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     })
     .await
 }
 
-fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a Spec>) {
+fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a ForwardSpec>) {
     let (mut forwards, mut lines) = (Vec::new(), Vec::new());
-    for Spec { local, target } in specs {
+    for ForwardSpec { local, target } in specs {
         forwards.push(json!({ "listen": local.to_string(), "target": target.to_string() }));
         lines.push(format!("{local} is forwarded to {target} at {id}"));
     }
     let fields = json!({ "peer": id.to_string(), "forwards": forwards });
-    reply::item(&fields, lines.join("\n"));
+    reply::print_item(&fields, lines.join("\n"));
 }
 
 struct Forwarder {
     node: Node,
     id: NodeId,
     path_log: PathLog,
-    link: Link<Connection>,
+    link: SharedConnection<Connection>,
     permits: Arc<Semaphore>,
     done: AtomicU64,
     failed: AtomicU64,
@@ -145,8 +145,8 @@ impl Forwarder {
                 accepted = listener.accept() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        aside(&format!("a connection could not be accepted: {error}"));
-                        tokio::time::sleep(PAUSE).await;
+                        eprint_line(&format!("a connection could not be accepted: {error}"));
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                         continue;
                     }
                 },
@@ -157,8 +157,8 @@ impl Forwarder {
                 drop(permit);
                 let counter = match outcome {
                     Ok(()) => &forwarder.done,
-                    Err(why) => {
-                        aside(&format!("{from} was not forwarded to {target}: {why}"));
+                    Err(reason) => {
+                        eprint_line(&format!("{from} was not forwarded to {target}: {reason}"));
                         &forwarder.failed
                     }
                 };
@@ -169,7 +169,7 @@ impl Forwarder {
 
     async fn forward(&self, socket: TcpStream, target: &Target) -> Result<(), String> {
         // If no stream can be opened, the connection is reset: a regular end would look like an empty answer.
-        let local = Local::new(socket);
+        let local = LocalSocket::new(socket);
         let stream = self.stream(target).await?;
         let sent = |length| self.path_log.sent(length);
         let received = |length| self.path_log.received(length);
@@ -182,48 +182,51 @@ impl Forwarder {
     async fn stream(&self, target: &Target) -> Result<Stream, String> {
         let mut lost = None;
         for _ in 0..ATTEMPTS {
-            let (connection, number) = self.connection(lost.take()).await?;
-            match ask(&connection, target).await {
-                Ok(asked) => return asked,
-                Err(error) => lost = Some((number, error.to_string())),
+            let (connection, generation) = self.connection(lost.take()).await?;
+            match open_stream(&connection, target).await {
+                Ok(response) => return response,
+                Err(error) => lost = Some((generation, error.to_string())),
             }
         }
-        Err(lost.map(|(_, why)| why).unwrap_or_default())
+        Err(lost.map(|(_, reason)| reason).unwrap_or_default())
     }
 
     /// The connection to the peer. It is replaced if it has ended, or if `lost`, the generation and error of a
     /// connection on which a request has failed, refers to it.
     async fn connection(&self, lost: Option<(u64, String)>) -> Result<(Connection, u64), String> {
-        let ended = |connection: &Connection, number| {
+        let ended = |connection: &Connection, generation| {
             let error = connection.closed().now_or_never().map(|error| error.to_string());
             // Open streams wait for another path. New ones get a new connection at once.
             let is_lost = connection.path().borrow().kind.is_none();
             let error = error.or_else(|| is_lost.then(|| "the path to the peer is lost".to_owned()));
-            error.or_else(|| lost.filter(|(lost, _)| *lost == number).map(|(_, why)| why))
+            error.or_else(|| {
+                lost.filter(|(lost, _)| *lost == generation)
+                    .map(|(_, reason)| reason)
+            })
         };
-        let again = async |why: String| {
-            aside(&format!("{why}; connecting again"));
-            let reached = reach(&self.node, self.id, request::protocol()).await;
-            let (again, _) = reached.map_err(|failure| failure.sentence)?;
-            self.path_log.turn_to(&again);
-            Ok(again)
+        let reconnect = async |reason: String| {
+            eprint_line(&format!("{reason}; connecting again"));
+            let reached = dial(&self.node, self.id, request::protocol()).await;
+            let (connection, _) = reached.map_err(|failure| failure.message)?;
+            self.path_log.switch_to(&connection);
+            Ok(connection)
         };
-        self.link.get(ended, again).await
+        self.link.get(ended, reconnect).await
     }
 }
 
 /// Opens a stream to the target. The inner error is the reason of the peer.
-async fn ask(connection: &Connection, target: &Target) -> io::Result<Result<Stream, String>> {
+async fn open_stream(connection: &Connection, target: &Target) -> io::Result<Result<Stream, String>> {
     let timed_out = |_| {
         io::Error::other(format!(
             "no stream became free within {} s",
-            OPENED_WITHIN.as_secs()
+            OPEN_TIMEOUT.as_secs()
         ))
     };
-    let opened = timeout(OPENED_WITHIN, connection.open())
+    let opened = timeout(OPEN_TIMEOUT, connection.open())
         .await
         .map_err(timed_out)?;
     let mut stream = opened.map_err(io::Error::other)?;
-    let asked = request::ask(&mut stream, target).await?;
-    Ok(asked.map(|()| stream))
+    let response = request::send(&mut stream, target).await?;
+    Ok(response.map(|()| stream))
 }

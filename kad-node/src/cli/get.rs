@@ -10,9 +10,9 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::arguments::ClientArgs;
-use super::client::{hint_at_kind, with_node};
+use super::client::{with_kind_hint, with_node};
 use super::parse::parse_bytes;
-use super::reply::{Answer, CommandResult, Failure, with_expiry};
+use super::reply::{CommandResult, Failure, Output, with_expiry};
 use super::streams::{Sink, Source};
 use super::transfer;
 
@@ -63,15 +63,15 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
     let options = FetchOptions::default().max_bytes(args.max_bytes.unwrap_or(u64::MAX));
     let (client, output) = (&args.client, args.output.as_deref());
     if let (Some(list), Some(directory)) = (&args.list, output) {
-        return many::get(client, list, directory, options).await;
+        return many::get_list(client, list, directory, options).await;
     }
     let missing = || Failure::usage("the key is missing; give a KEY, or --list FILE");
     let file = read_reference(&args.name.ok_or_else(missing)?).await?;
     let sink = Sink::open(output)?;
     with_node(client, async |node| {
-        let fetched = match transfer::get(node, &file, options, sink).await {
+        let fetched = match transfer::download(node, &file, options, sink).await {
             Ok(fetched) => fetched,
-            Err(failure) => return Err(hint_at_kind(node, file.key.to_bytes(), failure).await),
+            Err(failure) => return Err(with_kind_hint(node, file.key.to_bytes(), failure).await),
         };
         let fields = json!({
             "key": file.key.to_string(),
@@ -81,8 +81,8 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
             "requests": fetched.rpcs,
             "output": output.map(|path| path.display().to_string()),
         });
-        let text = transfer::written(output, fetched.bytes);
-        Ok(Answer::new(with_expiry(fields, fetched.expires), text))
+        let text = transfer::written_text(output, fetched.bytes);
+        Ok(Output::new(with_expiry(fields, fetched.expires), text))
     })
     .await
 }

@@ -10,10 +10,10 @@ use kad_node::{Mdns, NodeAddresses, Peer};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
-use super::client::{self, client, hint_at_kind, with_node};
-use super::key::own_key;
+use super::client::{self, client, with_kind_hint, with_node};
+use super::key::client_key;
 use super::parse::{millis, parse_key, parse_node_id};
-use super::reply::{Answer, CommandResult, Failure, table};
+use super::reply::{CommandResult, Failure, Output, table};
 use super::stored::{addresses, contact_json, contact_list};
 
 #[derive(Debug, Args)]
@@ -30,21 +30,21 @@ pub(crate) async fn find_node(args: FindNodeArgs) -> CommandResult {
     let (id, client) = (args.id, &args.client);
     with_node(client, async |node| {
         let Some(found) = node.find_node(id).await? else {
-            let failure = Failure::negative(format!("no node with the id {id} was found"));
-            return Err(hint_at_kind(node, id.to_bytes(), failure).await);
+            let failure = Failure::new(format!("no node with the id {id} was found"));
+            return Err(with_kind_hint(node, id.to_bytes(), failure).await);
         };
         // A node that shuts down publishes an empty peer record.
         let record = found.peer_record.as_ref();
         if found.contact.is_none() && record.is_none_or(|record| record.is_nowhere()) {
-            return Err(Failure::negative(format!("the node {id} has shut down")));
+            return Err(Failure::new(format!("the node {id} has shut down")));
         }
-        Ok(whereabouts(id, &found))
+        Ok(describe_addresses(id, &found))
     })
     .await
 }
 
 /// The addresses of a node, from its contact and its peer record.
-fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
+fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output {
     let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
     // Only servers answer, even if an older record says otherwise.
     let is_server = contact.is_some() || record.is_some_and(|record| record.is_server);
@@ -86,7 +86,7 @@ fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
         "nat": nat,
         "expires": found.expires.map(UnixTime::as_secs),
     });
-    Answer::new(fields, table.trim_fmt())
+    Output::new(fields, table.trim_fmt())
 }
 
 #[derive(Debug, Args)]
@@ -112,7 +112,7 @@ pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
             "requests": closest.effort.requests,
             "took_ms": closest.effort.took.as_millis() as u64,
         });
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     })
     .await
 }
@@ -130,17 +130,17 @@ pub(crate) struct PingArgs {
 pub(crate) async fn ping(args: PingArgs) -> CommandResult {
     let peer = args.peer;
     let resolved = peer.resolve().await;
-    resolved.map_err(|why| Failure::usage(why).and("check the name, or give an IP address"))?;
+    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
     // This node does not join the network.
-    let builder = client(args.network.settings()?.network_builder()?, own_key(None)?);
+    let builder = client(args.network.settings()?.network_builder()?, client_key(None)?);
     let node = builder.mdns(Mdns::Off).spawn().await?;
     client::run(&node, std::future::pending(), async |node| {
         // The handshake comes first, so that the ping takes one round trip.
         let identified = node.identify(&peer).await.map_err(Failure::from);
-        let advice = "check the address, that the node runs there, and that --network and its secret are the same";
-        let contact = identified.map_err(|failure| failure.and(advice))?;
+        let hint = "check the address, that the node runs there, and that --network and its secret are the same";
+        let contact = identified.map_err(|failure| failure.with_hint(hint))?;
         let pong = node.ping(contact.clone()).await?;
-        let (stores, why) = match node.refuses_records(contact.clone()).await? {
+        let (stores, reason) = match node.refuses_records(contact.clone()).await? {
             None => (Some(true), "yes"),
             Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
             Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
@@ -159,10 +159,10 @@ pub(crate) async fn ping(args: PingArgs) -> CommandResult {
             "stores": stores,
         });
         let text = format!(
-            "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {why}",
+            "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {reason}",
             contact.id, contact.address, pong.observed
         );
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     })
     .await
 }

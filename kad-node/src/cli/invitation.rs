@@ -9,7 +9,7 @@ use std::path::Path;
 use kad_core::{Key, Keypair, NodeId};
 use zeroize::Zeroizing;
 
-use super::key::own_key;
+use super::key::client_key;
 use super::parse::parse_node_id;
 use super::reply::Failure;
 
@@ -25,17 +25,17 @@ pub(crate) struct Invitation {
 ///
 /// This is no value parser, because clap repeats invalid arguments in its errors, and this one may contain a secret.
 pub(crate) fn peer_and_key(text: &str, identity: Option<&Path>) -> Result<(NodeId, Keypair), Failure> {
-    let Invitation { peer, keypair } = read(text).map_err(Failure::usage)?;
+    let Invitation { peer, keypair } = parse(text).map_err(Failure::usage)?;
     match (keypair, identity) {
         (Some(_), Some(_)) => Err(Failure::usage(
             "an invitation contains a key; remove --identity, or give only the id before the #",
         )),
         (Some(keypair), None) => Ok((peer, keypair)),
-        (None, identity) => Ok((peer, own_key(identity)?)),
+        (None, identity) => Ok((peer, client_key(identity)?)),
     }
 }
 
-fn read(text: &str) -> Result<Invitation, String> {
+fn parse(text: &str) -> Result<Invitation, String> {
     let mut parts = text.splitn(2, '#');
     let peer = parse_node_id(parts.next().unwrap_or_default())?;
     let secret = parts.next().map(str::parse::<Key>).transpose();
@@ -48,7 +48,7 @@ fn read(text: &str) -> Result<Invitation, String> {
 impl Invitation {
     /// Generates an invitation to connect to `peer`.
     pub(crate) fn new(peer: NodeId) -> Result<Self, Failure> {
-        let keypair = Some(own_key(None)?);
+        let keypair = Some(client_key(None)?);
         Ok(Self { peer, keypair })
     }
 
@@ -77,10 +77,10 @@ mod tests {
     fn an_invitation_is_read_as_it_was_printed_and_an_id_alone_has_no_secret() {
         let peer = Keypair::from_secret(&[7; 32]).node_id();
         let made = Invitation::new(peer).unwrap();
-        let read_again = read(&made.to_string()).unwrap();
+        let read_again = parse(&made.to_string()).unwrap();
         assert_eq!((read_again.peer, read_again.invited()), (peer, made.invited()));
         assert!(made.invited().is_some());
-        assert!(read(&peer.to_string()).unwrap().invited().is_none());
+        assert!(parse(&peer.to_string()).unwrap().invited().is_none());
     }
 
     #[test]
@@ -89,7 +89,10 @@ mod tests {
             .unwrap()
             .to_string();
         let cut = &whole[..whole.len() - 1];
-        let why = read(cut).unwrap_err();
-        assert!(!why.contains(&cut[65..]) && why.contains("incomplete"), "{why}");
+        let reason = parse(cut).unwrap_err();
+        assert!(
+            !reason.contains(&cut[65..]) && reason.contains("incomplete"),
+            "{reason}"
+        );
     }
 }

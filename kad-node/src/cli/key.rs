@@ -7,7 +7,7 @@ use kad_core::Keypair;
 use kad_node::identity;
 use serde_json::json;
 
-use super::reply::{Answer, CommandResult, Failure, aside};
+use super::reply::{CommandResult, Failure, Output, eprint_line};
 
 const DEFAULT_FILE: &str = "kad.key";
 
@@ -44,24 +44,24 @@ pub(crate) fn execute(command: Command) -> CommandResult {
         Command::New { out, puzzle_bits } => {
             // Checked before the puzzle, which may take hours.
             if out.symlink_metadata().is_ok() {
-                return Err(refused(identity::KeyFileError::Exists { path: out }));
+                return Err(write_failure(identity::KeyFileError::Exists { path: out }));
             }
-            let keypair = identity::generate(puzzle_bits).map_err(refused)?;
-            identity::write_new(&out, &keypair).map_err(refused)?;
+            let keypair = identity::generate(puzzle_bits).map_err(write_failure)?;
+            identity::write_new(&out, &keypair).map_err(write_failure)?;
             Ok(describe(&out, &keypair))
         }
         Command::Show { file } => Ok(describe(&file, &read_key(&file)?)),
     }
 }
 
-fn refused(error: identity::KeyFileError) -> Failure {
-    Failure::usage(error).and("give another name with --out")
+fn write_failure(error: identity::KeyFileError) -> Failure {
+    Failure::usage(error).with_hint("give another name with --out")
 }
 
-fn describe(file: &Path, keypair: &Keypair) -> Answer {
+fn describe(file: &Path, keypair: &Keypair) -> Output {
     let (id, public) = (keypair.node_id(), keypair.public());
     let file = file.display().to_string();
-    Answer::new(
+    Output::new(
         json!({
             "file": file,
             "id": id.to_string(),
@@ -73,7 +73,7 @@ fn describe(file: &Path, keypair: &Keypair) -> Answer {
 }
 
 /// The identity of a client: the given key, or a new one. Only servers need to solve the puzzle of the network.
-pub(crate) fn own_key(file: Option<&Path>) -> Result<Keypair, Failure> {
+pub(crate) fn client_key(file: Option<&Path>) -> Result<Keypair, Failure> {
     match file {
         Some(path) => read_key(path),
         None => identity::generate(0).map_err(Failure::usage),
@@ -87,8 +87,9 @@ pub(crate) fn read_key(path: &Path) -> Result<Keypair, Failure> {
             "{path} is a data directory; its key file is {path}/key"
         )));
     }
-    read_secret(path)
-        .map_err(|error| Failure::usage(error).and("make a key file with 'kad-node key new --out FILE'"))
+    read_secret(path).map_err(|error| {
+        Failure::usage(error).with_hint("make a key file with 'kad-node key new --out FILE'")
+    })
 }
 
 /// Reads a key file, and warns if other users can read it.
@@ -98,7 +99,7 @@ pub(crate) fn read_secret(path: &Path) -> Result<Keypair, identity::KeyFileError
     if !tracing::enabled!(tracing::Level::WARN)
         && let Some(warning) = identity::exposure(path)
     {
-        aside(&format!("warning: {warning}"));
+        eprint_line(&format!("warning: {warning}"));
     }
     Ok(keypair)
 }

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::parse::parse_key;
 use super::progress::Progress;
-use super::reply::{self, Answer, CommandResult, Failure};
+use super::reply::{self, CommandResult, Failure, Output};
 use super::streams::Source;
 use super::untrusted::{Untrusted, unescape};
 
@@ -55,7 +55,7 @@ pub(crate) struct Line<T> {
 
 /// A line of a list of files to fetch.
 #[derive(Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct Download {
     pub(crate) file: Reference,
     /// Relative to the output directory.
     pub(crate) path: PathBuf,
@@ -80,7 +80,7 @@ pub(crate) async fn read<T>(
     let mut lines = Vec::new();
     for (line, number) in bytes.split(|byte| *byte == b'\n').zip(1..) {
         if !line.trim_ascii().is_empty() {
-            let item = item(line).map_err(|why| invalid(name, number, &why))?;
+            let item = item(line).map_err(|reason| invalid(name, number, &reason))?;
             lines.push(Line { number, item });
         }
     }
@@ -92,8 +92,8 @@ pub(crate) async fn read<T>(
     Ok(lines)
 }
 
-fn invalid(list: &str, number: usize, why: &str) -> Failure {
-    Failure::usage(format!("line {number} of {list}: {why}; nothing was done"))
+fn invalid(list: &str, number: usize, reason: &str) -> Failure {
+    Failure::usage(format!("line {number} of {list}: {reason}; nothing was done"))
 }
 
 /// The file name of a whole line, as `find` prints it. A carriage return at the end belongs to the name only if such a
@@ -113,18 +113,18 @@ pub(crate) fn key(line: &[u8]) -> Result<Key, String> {
 }
 
 /// The file at the beginning of a line, and its name: the rest of the line, or else the key.
-pub(crate) fn wanted(line: &[u8]) -> Result<Wanted, String> {
+pub(crate) fn parse_download(line: &[u8]) -> Result<Download, String> {
     let (reference, name) = split(line)?;
     // The error does not repeat the text, which may be most of a secret.
     let file = Reference::from_str(reference).map_err(|error| error.to_string())?;
     let path = match name.as_os_str().is_empty() {
         true => PathBuf::from(file.key.to_string()),
-        false => inside(&name)?,
+        false => relative_path(&name)?,
     };
-    Ok(Wanted { file, path })
+    Ok(Download { file, path })
 }
 
-/// Formats a line that [`wanted`] and [`key`] can read.
+/// Formats a line that [`parse_download`] and [`key`] can read.
 pub(crate) fn line(reference: &str, name: &Path) -> String {
     let name = Untrusted(name.as_os_str().as_bytes());
     match name.is_printable() && !name.0.first().is_some_and(u8::is_ascii_whitespace) {
@@ -134,12 +134,12 @@ pub(crate) fn line(reference: &str, name: &Path) -> String {
 }
 
 /// Fails if two lines have the same path.
-pub(crate) fn check_paths(list: &Path, lines: &[Line<Wanted>]) -> Result<(), Failure> {
+pub(crate) fn check_paths(list: &Path, lines: &[Line<Download>]) -> Result<(), Failure> {
     let mut paths: BTreeMap<&Path, usize> = BTreeMap::new();
     for Line { number, item } in lines {
         if let Some(earlier) = paths.insert(&item.path, *number) {
-            let why = format!("it has the same path as line {earlier}, {}", item.path.display());
-            return Err(invalid(&list.display().to_string(), *number, &why));
+            let reason = format!("it has the same path as line {earlier}, {}", item.path.display());
+            return Err(invalid(&list.display().to_string(), *number, &reason));
         }
     }
     Ok(())
@@ -165,7 +165,7 @@ fn split(line: &[u8]) -> Result<(&str, PathBuf), String> {
 }
 
 /// A path below the output directory: without the root, and without everything up to the last `..`, as in `tar`.
-fn inside(name: &Path) -> Result<PathBuf, String> {
+fn relative_path(name: &Path) -> Result<PathBuf, String> {
     let mut path = PathBuf::new();
     for part in name.components() {
         match part {
@@ -201,19 +201,19 @@ impl ItemReporter {
         }
     }
 
-    pub(crate) fn good(&mut self, fields: &Value, text: impl AsRef<[u8]>) {
+    pub(crate) fn success(&mut self, fields: &Value, text: impl AsRef<[u8]>) {
         if !self.only_failures {
-            self.progress.aside(|| reply::item(fields, text));
+            self.progress.suspend(|| reply::print_item(fields, text));
         }
         self.count();
     }
 
     /// Reports a failure. Text goes to standard error, so that standard output is a list of the items that succeeded.
-    pub(crate) fn bad(&mut self, mut fields: Value, name: &str, why: &Failure) {
-        fields["error"] = json!(why.sentence);
-        self.progress.aside(|| match reply::is_json() {
-            true => reply::line(fields.to_string()),
-            false => reply::aside(&format!("{name}: {}", why.sentence)),
+    pub(crate) fn failure(&mut self, mut fields: Value, name: &str, reason: &Failure) {
+        fields["error"] = json!(reason.message);
+        self.progress.suspend(|| match reply::is_json() {
+            true => reply::print_line(fields.to_string()),
+            false => reply::eprint_line(&format!("{name}: {}", reason.message)),
         });
         self.failed += 1;
         self.count();
@@ -221,18 +221,18 @@ impl ItemReporter {
 
     fn count(&mut self) {
         self.done += 1;
-        self.progress.count(self.done, self.total);
+        self.progress.set_count(self.done, self.total);
     }
 
     /// The summary. `what` is a plural noun, such as "files", and `verb` a participle, such as "stored".
-    pub(crate) fn end(self, mut fields: Value, what: &str, verb: &str) -> CommandResult {
+    pub(crate) fn finish(self, mut fields: Value, what: &str, verb: &str) -> CommandResult {
         drop(self.progress);
         match self.failed {
             0 => {
                 fields[what] = self.done.into();
-                Ok(Answer::json_only(fields))
+                Ok(Output::json_only(fields))
             }
-            failed => Err(Failure::negative(format!(
+            failed => Err(Failure::new(format!(
                 "{failed} of {} {what} could not be {verb}, for the reasons above; try again with these",
                 self.total
             ))),
@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn a_line_is_a_key_and_a_name() {
         let (key, secret) = ("ab".repeat(32), "5e".repeat(32));
-        let named = |line: &str| wanted(line.as_bytes()).map(|wanted| wanted.path.display().to_string());
+        let named =
+            |line: &str| parse_download(line.as_bytes()).map(|download| download.path.display().to_string());
         assert_eq!(named(&key), Ok(key.clone()));
         assert_eq!(named(&format!("{key}  notes.txt")), Ok("notes.txt".to_owned()));
         assert_eq!(named(&format!(" {key}#{secret}\ta b ")), Ok("a b ".to_owned()));
@@ -255,14 +256,14 @@ mod tests {
         assert_eq!(named(&format!("{key} a/../../b")), Ok("b".to_owned()));
         assert!(named(&format!("{key} /")).unwrap_err().contains("not the name"));
         assert!(named(&format!("{key} ..")).unwrap_err().contains("not the name"));
-        let sentence = named(&format!("{key}#{} x", &secret[1..])).unwrap_err();
-        assert!(!sentence.contains("5e5e"), "{sentence}");
+        let message = named(&format!("{key}#{} x", &secret[1..])).unwrap_err();
+        assert!(!message.contains("5e5e"), "{message}");
         assert_eq!(
             super::key(format!("{key} x").as_bytes()).unwrap().to_string(),
             key
         );
         assert!(super::key(b"notes.txt").is_err());
-        assert!(wanted(format!("\\{key}  a\\b").as_bytes()).is_err());
+        assert!(parse_download(format!("\\{key}  a\\b").as_bytes()).is_err());
     }
 
     #[tokio::test]
@@ -287,9 +288,9 @@ mod tests {
         let key = "ab".repeat(32);
         let lines = names.map(|name| line(&key, Path::new(OsStr::from_bytes(name))));
         std::fs::write(&list, lines.join("\n")).unwrap();
-        let wanted = read(&list, wanted).await.unwrap();
-        check_paths(&list, &wanted).unwrap();
-        let back: Vec<_> = wanted
+        let lines = read(&list, parse_download).await.unwrap();
+        check_paths(&list, &lines).unwrap();
+        let back: Vec<_> = lines
             .iter()
             .map(|line| line.item.path.as_os_str().as_bytes())
             .collect();
@@ -317,25 +318,25 @@ mod tests {
         let failure = read(&list, super::key).await.unwrap_err();
         assert!(
             failure
-                .sentence
+                .message
                 .starts_with(&format!("line 5 of {}: ", list.display()))
         );
         std::fs::write(&list, format!("\n{key}\r\n{key} a\n{key} ./a")).unwrap();
         assert_eq!(read(&list, super::key).await.unwrap().len(), 3);
-        let lines = read(&list, wanted).await.unwrap();
-        let sentence = check_paths(&list, &lines).unwrap_err();
-        assert!(sentence.sentence.contains("line 4") && sentence.sentence.contains("line 3"));
+        let lines = read(&list, parse_download).await.unwrap();
+        let message = check_paths(&list, &lines).unwrap_err();
+        assert!(message.message.contains("line 4") && message.message.contains("line 3"));
         std::fs::write(&list, " \n\n").unwrap();
         assert!(
-            read(&list, wanted)
+            read(&list, parse_download)
                 .await
                 .unwrap_err()
-                .sentence
+                .message
                 .contains("is empty")
         );
         std::fs::write(&list, [0xff, b'\n']).unwrap();
-        let sentence = read(&list, wanted).await.unwrap_err();
-        assert!(sentence.sentence.contains("begin with a key"));
+        let message = read(&list, parse_download).await.unwrap_err();
+        assert!(message.message.contains("begin with a key"));
         std::fs::write(&list, format!("\u{feff}{key}\r\n")).unwrap();
         assert_eq!(read(&list, super::key).await.unwrap().len(), 1);
     }

@@ -7,7 +7,7 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGua
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use super::reply::{Failure, Style, style};
+use super::reply::{Failure, GlobalFlags, flags};
 
 /// Lines in the queue of the log, some 16 MiB. Further ones are lost.
 const MAX_LOG_LINES: usize = 65_536;
@@ -38,14 +38,14 @@ impl Drop for Log {
 
 impl Log {
     /// The log of a daemon: what the flags select, or else RUST_LOG, or else the config file.
-    pub(crate) fn of_daemon(format: LogFormat, configured: &str) -> Result<Self, Failure> {
-        let flags = match style() {
-            Style { quiet: true, .. } => Some("warn"),
-            Style { verbose: 0, .. } => None,
-            Style { verbose: 1, .. } => Some("debug"),
+    pub(crate) fn for_daemon(format: LogFormat, configured: &str) -> Result<Self, Failure> {
+        let by_flag = match flags() {
+            GlobalFlags { quiet: true, .. } => Some("warn"),
+            GlobalFlags { verbose: 0, .. } => None,
+            GlobalFlags { verbose: 1, .. } => Some("debug"),
             _ => Some("trace"),
         };
-        match (flags, from_environment()) {
+        match (by_flag, from_environment()) {
             (Some(filter), _) => Self::start(format, filter, "--verbose"),
             (None, Some(filter)) => Self::start(format, &filter, "RUST_LOG"),
             (None, None) => Self::start(format, configured, "log in the config file"),
@@ -53,8 +53,8 @@ impl Log {
     }
 
     /// The log of a client command, which has one only if the flags or RUST_LOG select one.
-    pub(crate) fn of_client() -> Result<Option<Self>, Failure> {
-        let filter = match style().verbose {
+    pub(crate) fn for_client() -> Result<Option<Self>, Failure> {
+        let filter = match flags().verbose {
             0 => from_environment(),
             1 => Some("info".to_owned()),
             _ => Some("debug".to_owned()),
@@ -75,7 +75,7 @@ impl Log {
             .with_writer(stderr)
             // Internal errors are printed with a macro that panics if standard error fails.
             .log_internal_errors(false)
-            .with_ansi(has_colours());
+            .with_ansi(use_colours());
         let filtered = tracing_subscriber::registry().with(filter);
         match format {
             LogFormat::Text => filtered.with(log).init(),
@@ -89,7 +89,7 @@ impl Log {
 }
 
 /// Whether standard error is a terminal, and colours are not disabled (<https://no-color.org>).
-fn has_colours() -> bool {
+fn use_colours() -> bool {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
     io::stderr().is_terminal() && !is_set("NO_COLOR") && !is_dumb

@@ -13,14 +13,14 @@ use serde_json::json;
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
 use super::parse::{parse_public_key, parse_short};
-use super::reply::{self, Answer, CommandResult, Failure, with_expiry};
+use super::reply::{self, CommandResult, Failure, Output, with_expiry};
 use super::stored::{stored_json, stored_text};
 use super::streams::{Sink, Source};
-use super::transfer::written;
+use super::transfer::written_text;
 
 /// A record to write.
 #[derive(Debug, Args)]
-struct OwnArgs {
+struct OwnerArgs {
     #[command(flatten)]
     signer: SignerArgs,
     /// Name of the record, at most 64 bytes
@@ -58,7 +58,7 @@ pub(crate) struct PutArgs {
     #[arg(value_name = "FILE|-")]
     file: PathBuf,
     #[command(flatten)]
-    own: OwnArgs,
+    own: OwnerArgs,
     /// Version to write [default: one more than the latest]
     #[arg(long, value_name = "N")]
     seq: Option<u64>,
@@ -77,10 +77,10 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
     with_node(&own.client, async |node| {
         let value = source.read_all(node.rules().max_value).await;
         let value = value.map_err(|failure| {
-            failure.and("store larger data with 'kad-node put', and its key in this record")
+            failure.with_hint("store larger data with 'kad-node put', and its key in this record")
         })?;
         let stored = node.put_mutable(&owner, own.salt.as_bytes(), &value, options);
-        Ok(answer(&owner, &own.salt, &stored.await?))
+        Ok(stored_output(&owner, &own.salt, &stored.await?))
     })
     .await
 }
@@ -91,7 +91,7 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
 )]
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
-    own: OwnArgs,
+    own: OwnerArgs,
     /// Number of nodes that must acknowledge
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=32))]
     quorum: u16,
@@ -106,21 +106,21 @@ pub(crate) async fn delete(args: DeleteArgs) -> CommandResult {
     with_node(&own.client, async |node| {
         let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options).await?;
         if stored.seq == 1 {
-            reply::aside("there was no such record; check --salt and --sign-with");
+            reply::eprint_line("there was no such record; check --salt and --sign-with");
         }
-        Ok(answer(&owner, &own.salt, &stored))
+        Ok(stored_output(&owner, &own.salt, &stored))
     })
     .await
 }
 
-fn answer(owner: &Keypair, salt: &str, stored: &Stored<QuicAddress>) -> Answer {
+fn stored_output(owner: &Keypair, salt: &str, stored: &Stored<QuicAddress>) -> Output {
     let (owner, seq) = (owner.public(), stored.seq);
     let mut fields = stored_json(stored);
     fields["owner"] = json!(owner.to_string());
     fields["salt"] = json!(salt);
     fields["seq"] = json!(seq);
     let text = format!("owner    {owner}\nversion  {seq}\n{}", stored_text(stored));
-    Answer::new(fields, text)
+    Output::new(fields, text)
 }
 
 #[derive(Debug, Args)]
@@ -143,7 +143,7 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
     let mut sink = Sink::open(output)?;
     with_node(client, async |node| {
         let Some(found) = node.get_mutable(&owner, salt.as_bytes()).await? else {
-            return Err(Failure::negative(format!(
+            return Err(Failure::new(format!(
                 "{owner} has no record {salt:?}, or it has expired; if this is a node id, give the public key, which \
                  'kad-node key show' prints beside it"
             )));
@@ -158,8 +158,8 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
             "holders": found.holders,
             "output": output.map(|path| path.display().to_string()),
         });
-        let text = written(output, found.value.len() as u64);
-        Ok(Answer::new(with_expiry(fields, found.expires), text))
+        let text = written_text(output, found.value.len() as u64);
+        Ok(Output::new(with_expiry(fields, found.expires), text))
     })
     .await
 }

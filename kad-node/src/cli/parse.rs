@@ -44,10 +44,13 @@ pub(crate) fn parse_protocol(text: &str) -> Result<Protocol, String> {
     }
 }
 
-/// A text of at most `most` bytes.
-pub(crate) fn parse_short(text: &str, most: usize) -> Result<String, String> {
-    match text.len() > most {
-        true => Err(format!("it has {} bytes, and the limit is {most}", text.len())),
+/// A text of at most `max_bytes` bytes.
+pub(crate) fn parse_short(text: &str, max_bytes: usize) -> Result<String, String> {
+    match text.len() > max_bytes {
+        true => Err(format!(
+            "it has {} bytes, and the limit is {max_bytes}",
+            text.len()
+        )),
         false => Ok(text.to_owned()),
     }
 }

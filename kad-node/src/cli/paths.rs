@@ -42,7 +42,7 @@ fn describe(path: &PathReport, connected: Option<Duration>) -> String {
 fn path_json((at, path): &(Duration, PathReport)) -> Value {
     json!({
         "at_ms": millis(*at),
-        "kind": path.kind.map(name),
+        "kind": path.kind.map(kind_name),
         "remote": path.remote.map(|remote| remote.to_string()),
         "relay": path.relay.map(|relay| relay.to_string()),
         "rtt_ms": path.rtt.map(millis),
@@ -50,7 +50,7 @@ fn path_json((at, path): &(Duration, PathReport)) -> Value {
     })
 }
 
-fn name(kind: PathKind) -> &'static str {
+fn kind_name(kind: PathKind) -> &'static str {
     match kind {
         PathKind::Lan => "lan",
         PathKind::DirectV6 => "direct_v6",
@@ -64,10 +64,10 @@ fn name(kind: PathKind) -> &'static str {
 
 /// Statistics of a connection. Times are counted from the attempt to connect.
 #[derive(Debug, Default)]
-struct Record {
+struct Stats {
     /// When the addresses of the peer were found, at the connecting end.
     found: Option<Duration>,
-    ways: Vec<(Duration, PathReport)>,
+    paths: Vec<(Duration, PathReport)>,
     /// The path in use.
     last: Option<PathReport>,
     unlisted: usize,
@@ -81,37 +81,37 @@ struct Record {
 /// Records the paths of a connection, and of those that replace it, and prints them to standard error.
 #[derive(Debug)]
 pub(crate) struct PathLog {
-    began: Instant,
-    record: Arc<Mutex<Record>>,
+    started_at: Instant,
+    stats: Arc<Mutex<Stats>>,
     /// The task that follows the current connection. Dropping the set aborts it.
     follower: Mutex<JoinSet<()>>,
 }
 
 impl PathLog {
-    /// A log without a connection. `began` is the start of the attempt to connect.
-    pub(crate) fn new(began: Instant) -> Self {
+    /// A log without a connection. `started_at` is the start of the attempt to connect.
+    pub(crate) fn new(started_at: Instant) -> Self {
         Self {
-            began,
-            record: Arc::default(),
+            started_at,
+            stats: Arc::default(),
             follower: Mutex::default(),
         }
     }
 
     /// A log that follows a connection. `found` is the time that it took to find the addresses of the peer.
-    pub(crate) fn follow(connection: &Connection, began: Instant, found: Option<Duration>) -> Self {
-        let log = Self::new(began);
+    pub(crate) fn follow(connection: &Connection, started_at: Instant, found: Option<Duration>) -> Self {
+        let log = Self::new(started_at);
         log.lock().found = found;
-        log.turn_to(connection);
+        log.switch_to(connection);
         log
     }
 
     /// Follows this connection instead of the previous one.
-    pub(crate) fn turn_to(&self, connection: &Connection) {
+    pub(crate) fn switch_to(&self, connection: &Connection) {
         let mut follower = lock(&self.follower);
         *follower = JoinSet::new();
         // The first path of the new connection counts as a change, even with the same addresses.
         self.lock().last = None;
-        follower.spawn(follow(connection.path(), self.record.clone(), self.began));
+        follower.spawn(follow(connection.path(), self.stats.clone(), self.started_at));
     }
 
     pub(crate) fn sent(&self, length: usize) {
@@ -119,9 +119,9 @@ impl PathLog {
     }
 
     pub(crate) fn received(&self, length: usize) {
-        let mut record = self.lock();
-        record.received += length as u64;
-        record.first_byte.get_or_insert_with(|| self.began.elapsed());
+        let mut stats = self.lock();
+        stats.received += length as u64;
+        stats.first_byte.get_or_insert_with(|| self.started_at.elapsed());
     }
 
     pub(crate) fn has_received(&self) -> bool {
@@ -130,34 +130,34 @@ impl PathLog {
 
     /// The final report.
     pub(crate) fn json(&self, peer: NodeId) -> Value {
-        let record = self.lock();
-        let paths: Vec<_> = record.ways.iter().map(path_json).collect();
+        let stats = self.lock();
+        let paths: Vec<_> = stats.paths.iter().map(path_json).collect();
         json!({
             "peer": peer.to_string(),
-            "sent": record.sent,
-            "received": record.received,
+            "sent": stats.sent,
+            "received": stats.received,
             "paths": paths,
-            "paths_unlisted": record.unlisted,
-            "found_ms": record.found.map(millis),
-            "connected_ms": record.connected.map(millis),
-            "first_byte_ms": record.first_byte.map(millis),
-            "direct_ms": record.direct.map(millis),
-            "took_ms": millis(self.began.elapsed()),
+            "paths_unlisted": stats.unlisted,
+            "found_ms": stats.found.map(millis),
+            "connected_ms": stats.connected.map(millis),
+            "first_byte_ms": stats.first_byte.map(millis),
+            "direct_ms": stats.direct.map(millis),
+            "took_ms": millis(self.started_at.elapsed()),
         })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Record> {
-        lock(&self.record)
+    fn lock(&self) -> MutexGuard<'_, Stats> {
+        lock(&self.stats)
     }
 }
 
-async fn follow(mut path: watch::Receiver<PathReport>, record: Arc<Mutex<Record>>, began: Instant) {
+async fn follow(mut updates: watch::Receiver<PathReport>, stats: Arc<Mutex<Stats>>, started_at: Instant) {
     loop {
-        let way = path.borrow_and_update().clone();
-        if let Some(line) = note(&mut lock(&record), way, began.elapsed()) {
+        let path = updates.borrow_and_update().clone();
+        if let Some(line) = record_path(&mut lock(&stats), path, started_at.elapsed()) {
             notice(&line);
         }
-        if path.changed().await.is_err() {
+        if updates.changed().await.is_err() {
             return;
         }
     }
@@ -169,28 +169,28 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Records a path. Returns a line of text if it differs from the last one.
-fn note(record: &mut Record, way: PathReport, at: Duration) -> Option<String> {
+fn record_path(stats: &mut Stats, path: PathReport, at: Duration) -> Option<String> {
     let same =
-        |last: &&mut PathReport| (last.kind, last.remote, last.relay) == (way.kind, way.remote, way.relay);
-    if let Some(last) = record.last.as_mut().filter(same) {
+        |last: &&mut PathReport| (last.kind, last.remote, last.relay) == (path.kind, path.remote, path.relay);
+    if let Some(last) = stats.last.as_mut().filter(same) {
         // A new reason why no direct path was found is printed too.
-        let is_new = way.kind == Some(PathKind::Relayed) && last.why != way.why;
-        last.why = way.why.clone();
-        return is_new.then(|| way.why.to_string());
+        let is_new = path.kind == Some(PathKind::Relayed) && last.why != path.why;
+        last.why = path.why.clone();
+        return is_new.then(|| path.why.to_string());
     }
-    if way.kind.is_none() && record.connected.is_none() {
+    if path.kind.is_none() && stats.connected.is_none() {
         return None; // The connection has had no path yet.
     }
-    let first = record.connected.is_none().then_some(at);
-    record.connected.get_or_insert(at);
-    if way.kind.is_some_and(|kind| kind != PathKind::Relayed) {
-        record.direct.get_or_insert(at);
+    let first = stats.connected.is_none().then_some(at);
+    stats.connected.get_or_insert(at);
+    if path.kind.is_some_and(|kind| kind != PathKind::Relayed) {
+        stats.direct.get_or_insert(at);
     }
-    let line = describe(&way, first);
-    record.last = Some(way.clone());
-    match record.ways.len() < MAX_LISTED {
-        true => record.ways.push((at, way)),
-        false => record.unlisted += 1,
+    let line = describe(&path, first);
+    stats.last = Some(path.clone());
+    match stats.paths.len() < MAX_LISTED {
+        true => stats.paths.push((at, path)),
+        false => stats.unlisted += 1,
     }
     Some(line)
 }
@@ -215,56 +215,59 @@ mod tests {
         ours.path().borrow().clone()
     }
 
-    fn way(template: &PathReport, kind: PathKind, remote: &str, relay: Option<u8>) -> PathReport {
-        let mut way = template.clone();
-        way.kind = Some(kind);
-        way.remote = Some(remote.parse().unwrap());
-        way.relay = relay.map(|n| Keypair::from_secret(&[n; 32]).node_id());
-        way.rtt = Some(Duration::from_millis(41));
-        way.why = "a test".into();
-        way
+    fn path(template: &PathReport, kind: PathKind, remote: &str, relay: Option<u8>) -> PathReport {
+        let mut path = template.clone();
+        path.kind = Some(kind);
+        path.remote = Some(remote.parse().unwrap());
+        path.relay = relay.map(|n| Keypair::from_secret(&[n; 32]).node_id());
+        path.rtt = Some(Duration::from_millis(41));
+        path.why = "a test".into();
+        path
     }
 
     #[tokio::test]
     async fn each_change_of_path_is_reported_once() {
-        let (mut record, template) = (Record::default(), template().await);
-        let relayed = way(&template, PathKind::Relayed, "203.0.113.1:4001", Some(1));
+        let (mut stats, template) = (Stats::default(), template().await);
+        let relayed = path(&template, PathKind::Relayed, "203.0.113.1:4001", Some(1));
         let relay = relayed.relay.unwrap();
-        let punched = way(&template, PathKind::Punched, "203.0.113.11:4001", None);
+        let punched = path(&template, PathKind::Punched, "203.0.113.11:4001", None);
         let mut lost = punched.clone();
         lost.kind = None;
         let mut line =
-            |way: &PathReport, millis| note(&mut record, way.clone(), Duration::from_millis(millis));
+            |path: &PathReport, millis| record_path(&mut stats, path.clone(), Duration::from_millis(millis));
         assert_eq!(line(&lost, 1), None);
         assert_eq!(
             line(&relayed, 92).unwrap(),
             format!("connected through relay {relay} after 92 ms")
         );
         assert_eq!(line(&relayed, 100), None);
-        let mut stays = relayed.clone();
-        stays.why = "relayed: the NATs do not let it".into();
-        assert_eq!(line(&stays, 200).unwrap(), "relayed: the NATs do not let it");
-        assert_eq!(line(&stays, 300), None);
+        let mut still_relayed = relayed.clone();
+        still_relayed.why = "relayed: the NATs do not let it".into();
+        assert_eq!(
+            line(&still_relayed, 200).unwrap(),
+            "relayed: the NATs do not let it"
+        );
+        assert_eq!(line(&still_relayed, 300), None);
         assert_eq!(
             line(&punched, 400).unwrap(),
             "direct now: 203.0.113.11:4001, punched, 41 ms"
         );
         assert!(line(&lost, 500).unwrap().contains("looking for another one"));
         assert_eq!(line(&relayed, 600).unwrap(), format!("through relay {relay} now"));
-        assert_eq!(record.connected, Some(Duration::from_millis(92)));
-        assert_eq!(record.direct, Some(Duration::from_millis(400)));
-        assert_eq!(record.ways.len(), 4);
+        assert_eq!(stats.connected, Some(Duration::from_millis(92)));
+        assert_eq!(stats.direct, Some(Duration::from_millis(400)));
+        assert_eq!(stats.paths.len(), 4);
     }
 
     #[tokio::test]
     async fn a_connection_without_a_relay_reports_its_kind_of_path() {
-        let mut record = Record::default();
-        let direct = way(&template().await, PathKind::Lan, "192.168.1.7:4001", None);
+        let mut stats = Stats::default();
+        let direct = path(&template().await, PathKind::Lan, "192.168.1.7:4001", None);
         assert_eq!(
-            note(&mut record, direct, Duration::from_millis(7)).unwrap(),
+            record_path(&mut stats, direct, Duration::from_millis(7)).unwrap(),
             "connected: 192.168.1.7:4001, in the same network, after 7 ms"
         );
-        assert_eq!(record.direct, record.connected);
+        assert_eq!(stats.direct, stats.connected);
     }
 
     fn node(n: u8) -> QuicTransport {
@@ -301,7 +304,7 @@ mod tests {
     async fn kinds(path_log: &PathLog, count: usize) -> Vec<Option<PathKind>> {
         let listed = async {
             loop {
-                let kinds: Vec<_> = path_log.lock().ways.iter().map(|(_, way)| way.kind).collect();
+                let kinds: Vec<_> = path_log.lock().paths.iter().map(|(_, path)| path.kind).collect();
                 if kinds.len() >= count {
                     return kinds;
                 }
@@ -309,7 +312,7 @@ mod tests {
             }
         };
         let listed = tokio::time::timeout(Duration::from_secs(60), listed).await;
-        listed.unwrap_or_else(|_| panic!("{:?}", path_log.lock().ways))
+        listed.unwrap_or_else(|_| panic!("{:?}", path_log.lock().paths))
     }
 
     #[tokio::test]
@@ -325,9 +328,9 @@ mod tests {
         while path.changed().await.is_ok() {}
 
         let [second, _theirs] = connected(&one, &listener, &other).await;
-        path_log.turn_to(&second);
+        path_log.switch_to(&second);
         // The log may have recorded that the first connection lost its path.
-        let before = path_log.lock().ways.len();
+        let before = path_log.lock().paths.len();
         // The same addresses, but another path.
         assert_eq!(
             kinds(&path_log, before + 1).await[before],
@@ -343,17 +346,17 @@ mod tests {
 
     #[tokio::test]
     async fn further_changes_of_path_are_only_counted() {
-        let (mut record, template) = (Record::default(), template().await);
+        let (mut stats, template) = (Stats::default(), template().await);
         for n in 0..1000_u32 {
             let remote = format!("203.0.113.{}:4001", n % 2);
-            note(
-                &mut record,
-                way(&template, PathKind::Punched, &remote, None),
+            record_path(
+                &mut stats,
+                path(&template, PathKind::Punched, &remote, None),
                 Duration::ZERO,
             );
         }
         assert_eq!(
-            (record.ways.len(), record.unlisted),
+            (stats.paths.len(), stats.unlisted),
             (MAX_LISTED, 1000 - MAX_LISTED)
         );
     }

@@ -46,12 +46,12 @@ pub(crate) async fn add(args: AddArgs) -> CommandResult {
     if keys.len() > MAX_PINNED {
         return Err(PinError::Full.into());
     }
-    let (data, file) = (args.run.data.clone(), args.run.join.network.settings()?);
-    if let Ok(data) = (NodeArgs { data }).directory(file.data.as_ref()) {
+    let (data, settings) = (args.run.data.clone(), args.run.join.network.settings()?);
+    if let Ok(data) = (NodeArgs { data }).directory(settings.data.as_ref()) {
         match ControlClient::connect(&data).await {
             Ok(mut node) => {
                 if args.run.has_node_options() {
-                    reply::aside(
+                    reply::eprint_line(
                         "the running node keeps its options; to change them, stop it and start it with 'kad-node run'",
                     );
                 }
@@ -82,11 +82,11 @@ pub(crate) struct RemoveArgs {
 
 pub(crate) async fn remove(args: RemoveArgs) -> CommandResult {
     let key = args.key;
-    let file = args.network.settings()?;
-    let data = args.node.directory(file.data.as_ref())?;
+    let settings = args.network.settings()?;
+    let data = args.node.directory(settings.data.as_ref())?;
     if let Ok(mut node) = ControlClient::connect(&data).await {
         return node.request(Request::Unpin(key.to_string())).await;
     }
-    let mut holdings = Holdings::open(&data, &file.network, &file.parameters)?;
+    let mut holdings = Holdings::open(&data, &settings.network, &settings.parameters)?;
     list::unpinned(key, holdings.unpin(key, UnixTime::system())?)
 }

@@ -85,12 +85,12 @@ impl Pinner {
             if !self.files().keys().contains(&file.key) {
                 // It was unpinned meanwhile, and the check has pinned its records again.
                 if let Err(failure) = self.remove(file.key).await {
-                    tracing::error!(key = %file.key, error = failure.sentence, "an unpinned file could not be removed");
+                    tracing::error!(key = %file.key, error = failure.message, "an unpinned file could not be removed");
                 }
                 continue;
             }
             let outcome = outcome(&checked);
-            let is_new = schedule.note(file.key, outcome, Instant::now());
+            let is_new = schedule.record(file.key, outcome, Instant::now());
             match &checked {
                 Ok(checked) if outcome == Outcome::Complete => {
                     if !file.is_whole || checked.repair.pinned > 0 {
@@ -137,5 +137,5 @@ fn report(file: &RepairedFile) {
         "stored": file.repair.stored,
     });
     let text = format!("pinned   {key} ({records} records, {bytes} bytes)");
-    reply::item(&fields, text);
+    reply::print_item(&fields, text);
 }

@@ -13,12 +13,12 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use self::confirmed::{REASON_WITHIN, Streams};
+use self::confirmed::{REASON_TIMEOUT, Streams};
 use super::paths::PathLog;
 use super::reply::Failure;
 
 /// Size of a read in bytes.
-const BUFFER: usize = 64 * 1024;
+const BUFFER_SIZE: usize = 64 * 1024;
 
 /// Which end of a copy failed.
 #[derive(Debug)]
@@ -27,21 +27,21 @@ enum CopyError {
     Write(io::Error),
 }
 
-/// Copies until the end of the input, or until `enough` resolves while no input is ready. Calls `count` with the length of
+/// Copies until the end of the input, or until `cancel` resolves while no input is ready. Calls `count` with the length of
 /// each write.
 async fn copy(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    enough: impl Future<Output = ()>,
+    cancel: impl Future<Output = ()>,
     count: impl Fn(usize),
 ) -> Result<(), CopyError> {
-    let mut buffer = vec![0; BUFFER];
-    let mut enough = pin!(enough);
+    let mut buffer = vec![0; BUFFER_SIZE];
+    let mut cancel = pin!(cancel);
     loop {
         let length = tokio::select! {
             biased;
             length = from.read(&mut buffer) => length.map_err(CopyError::Read)?,
-            () = &mut enough => 0,
+            () = &mut cancel => 0,
         };
         if length == 0 {
             return Ok(());
@@ -54,7 +54,7 @@ async fn copy(
 }
 
 /// The local input and output of a pipe.
-struct Ends<I, O> {
+struct LocalIo<I, O> {
     input: I,
     output: O,
     /// Whether the input is a terminal, which has no end of file.
@@ -62,30 +62,30 @@ struct Ends<I, O> {
 }
 
 /// Why not all data was copied.
-enum Broken {
-    /// The local input or output failed. `there` is the reason for the peer.
-    Here { failure: Failure, there: String },
+enum PipeError {
+    /// The local input or output failed. `peer_message` is the reason for the peer.
+    Local { failure: Failure, peer_message: String },
     /// The peer failed, or was lost.
-    There(Failure),
+    Remote(Failure),
 }
 
-/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer. `gone`
+/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer. `peer_closed`
 /// resolves when the peer accepts no more data.
 async fn copy_both(
     stream: impl AsyncRead + AsyncWrite,
-    mut ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
-    gone: impl Future<Output = io::Error>,
+    mut local_io: LocalIo<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    peer_closed: impl Future<Output = io::Error>,
     path_log: &PathLog,
-) -> Result<(), Broken> {
+) -> Result<(), PipeError> {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let peer_ended = Notify::new();
     let has_sent = Cell::new(false);
-    let mut inward = pin!(copy(&mut from_peer, &mut ends.output, pending(), |length| {
+    let mut inbound = pin!(copy(&mut from_peer, &mut local_io.output, pending(), |length| {
         path_log.received(length);
     }));
-    let mut outward = pin!(async {
-        let enough = async {
-            match ends.is_terminal {
+    let mut outbound = pin!(async {
+        let cancel = async {
+            match local_io.is_terminal {
                 true => peer_ended.notified().await,
                 false => pending().await,
             }
@@ -94,47 +94,47 @@ async fn copy_both(
             has_sent.set(true);
             path_log.sent(length);
         };
-        copy(&mut ends.input, &mut to_peer, enough, count).await?;
+        copy(&mut local_io.input, &mut to_peer, cancel, count).await?;
         to_peer.shutdown().await.map_err(CopyError::Write)
     });
-    let mut gone = pin!(gone);
+    let mut peer_closed = pin!(peer_closed);
     let (mut received, mut sent) = (false, None);
     while !received || sent.is_none() {
         tokio::select! {
-            ended = &mut inward, if !received => match ended {
+            ended = &mut inbound, if !received => match ended {
                 Ok(()) => {
                     received = true;
                     peer_ended.notify_one();
                 }
-                Err(CopyError::Write(error)) => return Err(Broken::Here {
-                    failure: Failure::negative(format!("standard output cannot be written: {error}")),
-                    there: format!("the peer cannot write its output: {error}"),
+                Err(CopyError::Write(error)) => return Err(PipeError::Local {
+                    failure: Failure::new(format!("standard output cannot be written: {error}")),
+                    peer_message: format!("the peer cannot write its output: {error}"),
                 }),
                 Err(CopyError::Read(error)) => {
-                    return Err(Broken::There(Failure::negative(format!("the connection ended early: {error}"))));
+                    return Err(PipeError::Remote(Failure::new(format!("the connection ended early: {error}"))));
                 }
             },
-            ended = &mut outward, if sent.is_none() => match ended {
+            ended = &mut outbound, if sent.is_none() => match ended {
                 Ok(()) => sent = Some(Ok(())),
-                Err(CopyError::Read(error)) => return Err(Broken::Here {
+                Err(CopyError::Read(error)) => return Err(PipeError::Local {
                     failure: Failure::usage(format!("standard input cannot be read: {error}")),
-                    there: format!("the peer cannot read its input: {error}"),
+                    peer_message: format!("the peer cannot read its input: {error}"),
                 }),
                 // The peer may still send.
                 Err(CopyError::Write(error)) => sent = Some(Err(error)),
             },
             // All data of the peer has arrived. Its loss is an error only if data was sent to it.
-            error = &mut gone, if received => sent = Some(if has_sent.get() { Err(error) } else { Ok(()) }),
+            error = &mut peer_closed, if received => sent = Some(if has_sent.get() { Err(error) } else { Ok(()) }),
         }
     }
     match sent {
-        Some(Err(error)) => Err(Broken::There(incomplete(&error))),
+        Some(Err(error)) => Err(PipeError::Remote(incomplete(&error))),
         _ => Ok(()),
     }
 }
 
-fn incomplete(why: &dyn std::fmt::Display) -> Failure {
-    Failure::negative(format!("the peer has not received all data: {why}"))
+fn incomplete(reason: &dyn std::fmt::Display) -> Failure {
+    Failure::new(format!("the peer has not received all data: {reason}"))
 }
 
 /// A pipe to a peer, in one of two protocols.
@@ -158,17 +158,17 @@ impl Pipe {
         stdin: &mut Stdin,
         path_log: &PathLog,
     ) -> Result<(), Failure> {
-        let ends = Ends {
+        let local_io = LocalIo {
             input: stdin,
             output: tokio::io::stdout(),
             is_terminal: io::stdin().is_terminal(),
         };
         match self {
             Self::Plain(stream) => {
-                let gone = async { connection.closed().await.into() };
-                let copied = copy_both(stream, ends, gone, path_log).await;
-                copied.map_err(|broken| match broken {
-                    Broken::Here { failure, .. } | Broken::There(failure) => failure,
+                let peer_closed = async { connection.closed().await.into() };
+                let copied = copy_both(stream, local_io, peer_closed, path_log).await;
+                copied.map_err(|error| match error {
+                    PipeError::Local { failure, .. } | PipeError::Remote(failure) => failure,
                 })?;
                 match connection.close().await {
                     true => Ok(()),
@@ -176,9 +176,10 @@ impl Pipe {
                 }
             }
             Self::Confirmed(streams) => {
-                let exchanged = confirmed::exchange(streams, ends, connection.is_dialled(), path_log).await;
+                let exchanged =
+                    confirmed::exchange(streams, local_io, connection.is_dialled(), path_log).await;
                 // Only the last acknowledgement to the peer may still be in flight.
-                let _ = timeout(REASON_WITHIN, connection.close()).await;
+                let _ = timeout(REASON_TIMEOUT, connection.close()).await;
                 exchanged
             }
         }
@@ -188,12 +189,12 @@ impl Pipe {
 /// The local end of a forwarded connection. If it is dropped before both directions have ended, the connection is
 /// reset. With a regular end, a program would take half a file for a complete one.
 #[derive(Debug)]
-pub(crate) struct Local {
+pub(crate) struct LocalSocket {
     socket: TcpStream,
     is_complete: bool,
 }
 
-impl Local {
+impl LocalSocket {
     pub(crate) fn new(socket: TcpStream) -> Self {
         // Typed characters must not wait for more.
         let _ = socket.set_nodelay(true);
@@ -204,7 +205,7 @@ impl Local {
     }
 }
 
-impl Drop for Local {
+impl Drop for LocalSocket {
     fn drop(&mut self) {
         if !self.is_complete {
             // This fails if the connection was reset before.
@@ -219,21 +220,22 @@ impl Drop for Local {
 /// If one of the two fails. The other one is reset then.
 pub(crate) async fn splice(
     stream: Stream,
-    mut local: Local,
+    mut local: LocalSocket,
     sent: impl Fn(usize),
     received: impl Fn(usize),
 ) -> io::Result<()> {
     let (mut from_peer, mut to_peer) = tokio::io::split(stream);
     let (mut from_local, mut to_local) = local.socket.split();
-    let inward = async {
+    let inbound = async {
         copy(&mut from_peer, &mut to_local, pending(), received).await?;
         to_local.shutdown().await.map_err(CopyError::Write)
     };
-    let outward = async {
+    let outbound = async {
         copy(&mut from_local, &mut to_peer, pending(), sent).await?;
         to_peer.shutdown().await.map_err(CopyError::Write)
     };
-    tokio::try_join!(inward, outward).map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
+    tokio::try_join!(inbound, outbound)
+        .map_err(|(CopyError::Read(error) | CopyError::Write(error))| error)?;
     local.is_complete = true;
     Ok(())
 }

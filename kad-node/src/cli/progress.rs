@@ -18,24 +18,24 @@ pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
     /// A task of unknown length.
-    pub(crate) fn waiting(what: &'static str) -> Self {
-        Self::spinner(what, "{spinner} {msg}")
+    pub(crate) fn waiting(label: &'static str) -> Self {
+        Self::spinner(label, "{spinner} {msg}")
     }
 
     /// The nodes of a crawl, whose total grows as it runs.
-    pub(crate) fn nodes(what: &'static str) -> Self {
-        Self::spinner(what, "{spinner} {msg}: {pos} of {len} nodes found so far")
+    pub(crate) fn nodes(label: &'static str) -> Self {
+        Self::spinner(label, "{spinner} {msg}: {pos} of {len} nodes found so far")
     }
 
-    pub(crate) fn items(what: &'static str, total: usize) -> Self {
+    pub(crate) fn items(label: &'static str, total: usize) -> Self {
         let template = "{msg} {wide_bar} {pos} of {len} ({eta} left)";
-        Self::bar(what, total as u64, template)
+        Self::bar(label, total as u64, template)
     }
 
-    pub(crate) fn bytes(what: &'static str, total: Option<u64>) -> Self {
+    pub(crate) fn bytes(label: &'static str, total: Option<u64>) -> Self {
         match total {
-            Some(total) => Self::bar(what, total, BYTES),
-            None => Self::spinner(what, BYTES_SO_FAR),
+            Some(total) => Self::bar(label, total, BYTES),
+            None => Self::spinner(label, BYTES_SO_FAR),
         }
     }
 
@@ -43,21 +43,21 @@ impl Progress {
         Self(ProgressBar::hidden())
     }
 
-    fn spinner(what: &'static str, template: &str) -> Self {
+    fn spinner(label: &'static str, template: &str) -> Self {
         if is_quiet() {
             return Self::hidden();
         }
-        let spinner = Self(ProgressBar::new_spinner().with_message(what));
+        let spinner = Self(ProgressBar::new_spinner().with_message(label));
         spinner.style(template);
         spinner.0.enable_steady_tick(TICK);
         spinner
     }
 
-    fn bar(what: &'static str, total: u64, template: &str) -> Self {
+    fn bar(label: &'static str, total: u64, template: &str) -> Self {
         if is_quiet() {
             return Self::hidden();
         }
-        let bar = Self(ProgressBar::new(total).with_message(what));
+        let bar = Self(ProgressBar::new(total).with_message(label));
         bar.style(template);
         bar
     }
@@ -69,17 +69,17 @@ impl Progress {
     }
 
     /// Hides the bar while `write` prints to the terminal.
-    pub(crate) fn aside(&self, write: impl FnOnce()) {
+    pub(crate) fn suspend(&self, write: impl FnOnce()) {
         self.0.suspend(write);
     }
 
-    pub(crate) fn count(&self, done: usize, total: usize) {
+    pub(crate) fn set_count(&self, done: usize, total: usize) {
         self.0.set_length(total as u64);
         self.0.set_position(done as u64);
     }
 
     /// Sets the number of bytes done, and their total once it is known.
-    pub(crate) fn reach(&self, bytes: u64, total: Option<u64>) {
+    pub(crate) fn set_bytes(&self, bytes: u64, total: Option<u64>) {
         if total.is_some() && self.0.length() != total {
             self.0.set_length(total.unwrap_or_default());
             self.style(BYTES);

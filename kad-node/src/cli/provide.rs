@@ -11,7 +11,7 @@ use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
 use super::lists::{ItemReporter, KeysArgs};
 use super::parse::{hex, parse_key, parse_short, until};
-use super::reply::{Answer, CommandResult, Failure, table, with_expiry};
+use super::reply::{CommandResult, Failure, Output, table, with_expiry};
 use super::stored::{addresses, stored_json, stored_text};
 use super::untrusted::Untrusted;
 
@@ -73,26 +73,26 @@ pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
     let (announcement, client) = args.read().await?;
     with_node(&client, async |node| {
         if let [key] = announcement.keys[..] {
-            return announcement.one(node, key, withdraw).await;
+            return announcement.store_one(node, key, withdraw).await;
         }
         let (what, verb) = match withdraw {
             true => ("withdrawing", "withdrawn"),
             false => ("announcing", "announced"),
         };
         let mut reporter = ItemReporter::new(what, announcement.keys.len());
-        let report = |one| report(&mut reporter, one);
+        let report = |result| report(&mut reporter, result);
         let keys = announcement.keys.clone();
         match withdraw {
             true => announcement.withdraw(node, report).await,
             false => announcement.announce(node, keys, report).await,
         }?;
-        reporter.end(json!({ "withdrawn": withdraw }), "keys", verb)
+        reporter.finish(json!({ "withdrawn": withdraw }), "keys", verb)
     })
     .await
 }
 
 impl Announcement {
-    async fn one(&self, node: &Node, key: Key, withdraw: bool) -> CommandResult {
+    async fn store_one(&self, node: &Node, key: Key, withdraw: bool) -> CommandResult {
         let (provider, payload) = (&self.provider, self.payload.as_bytes());
         let stored = match withdraw {
             true => node.stop_providing(provider, key).await?,
@@ -104,7 +104,7 @@ impl Announcement {
         fields["withdrawn"] = json!(withdraw);
         let verb = if withdraw { "withdrew" } else { "provides" };
         let text = format!("{verb} {}\n{}", stored.key, stored_text(&stored));
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     }
 
     pub(super) async fn announce(
@@ -128,16 +128,16 @@ impl Announcement {
     }
 }
 
-pub(super) fn report(reporter: &mut ItemReporter, one: KeyOutcome<Stored<QuicAddress>>) {
-    let key = one.key.to_string();
+pub(super) fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) {
+    let key = result.key.to_string();
     let fields = json!({ "key": key });
-    match one.outcome {
+    match result.outcome {
         Ok(stored) => {
             let mut fields = with_expiry(fields, stored.expires);
             fields["copies"] = json!(stored.copies());
-            reporter.good(&fields, &key);
+            reporter.success(&fields, &key);
         }
-        Err(error) => reporter.bad(fields, &key, &error.into()),
+        Err(error) => reporter.failure(fields, &key, &error.into()),
     }
 }
 
@@ -146,7 +146,7 @@ pub(super) fn report(reporter: &mut ItemReporter, one: KeyOutcome<Stored<QuicAdd
 pub(crate) struct ProvidersArgs {
     /// Key of the content
     #[arg(value_name = "KEY", value_parser = parse_key)]
-    wanted: Key,
+    key: Key,
     /// Number of providers that is enough
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
@@ -155,12 +155,12 @@ pub(crate) struct ProvidersArgs {
 }
 
 pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
-    let (key, client) = (args.wanted, &args.client);
+    let (key, client) = (args.key, &args.client);
     with_node(client, async |node| {
         let found = node.providers(key, usize::from(args.count)).await?;
         if found.is_empty() {
-            let failure = Failure::negative(format!("no provider of {key} was found"));
-            return Err(failure.and("a node becomes one with 'kad-node provide KEY'"));
+            let failure = Failure::new(format!("no provider of {key} was found"));
+            return Err(failure.with_hint("a node becomes one with 'kad-node provide KEY'"));
         }
         let mut table = table(&["node id", "public key", "address", "expires", "payload"]);
         let mut all = Vec::new();
@@ -184,7 +184,7 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
             all.push(with_expiry(fields, provider.expires));
         }
         let fields = json!({ "key": key.to_string(), "providers": all });
-        Ok(Answer::new(fields, table.trim_fmt()))
+        Ok(Output::new(fields, table.trim_fmt()))
     })
     .await
 }

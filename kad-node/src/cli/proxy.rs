@@ -52,36 +52,36 @@ enum Header {
 #[derive(Debug, Clone)]
 struct Message {
     /// The request that it belongs to.
-    number: u64,
+    request_id: u64,
     header: Header,
     frame: Bytes,
 }
 
 impl Message {
-    const fn new(number: u64, header: Header, frame: Bytes) -> Self {
+    const fn new(request_id: u64, header: Header, frame: Bytes) -> Self {
         Self {
-            number,
+            request_id,
             header,
             frame,
         }
     }
 
-    const fn without_frame(number: u64, header: Header) -> Self {
-        Self::new(number, header, Bytes::new())
+    const fn without_frame(request_id: u64, header: Header) -> Self {
+        Self::new(request_id, header, Bytes::new())
     }
 
-    fn of_outcome(number: u64, outcome: Result<Answer, ProxyError>) -> Self {
+    fn of_outcome(request_id: u64, outcome: Result<Answer, ProxyError>) -> Self {
         match outcome {
-            Ok(Answer { frame, warm, took }) => Self::new(number, Header::Answer { warm, took }, frame),
+            Ok(Answer { frame, warm, took }) => Self::new(request_id, Header::Answer { warm, took }, frame),
             Err(ProxyError { failure, reason }) => {
                 let failure = FAILURES.iter().position(|known| *known == failure).unwrap_or(0);
-                Self::without_frame(number, Header::Failed { failure, reason })
+                Self::without_frame(request_id, Header::Failed { failure, reason })
             }
         }
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
-        let header = serde_json::to_vec(&(self.number, &self.header))?;
+        let header = serde_json::to_vec(&(self.request_id, &self.header))?;
         let mut bytes = Vec::new();
         for part in [&header[..], &self.frame] {
             bytes.put_u32(part.len() as u32);
@@ -91,8 +91,8 @@ impl Message {
     }
 
     async fn read(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Self> {
-        let (number, header) = serde_json::from_slice(&read_part(reader).await?)?;
-        Ok(Self::new(number, header, read_part(reader).await?.into()))
+        let (request_id, header) = serde_json::from_slice(&read_part(reader).await?)?;
+        Ok(Self::new(request_id, header, read_part(reader).await?.into()))
     }
 }
 
@@ -136,33 +136,33 @@ pub(crate) async fn serve(node: Node, from: NodeId, stream: UnixStream) {
     let (answers, outgoing) = mpsc::channel(MAX_PROXIED);
     let (mut tasks, mut running) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
     let received = |message: Message| {
-        let number = message.number;
+        let request_id = message.request_id;
         while let Some(ended) = tasks.try_join_next() {
-            if let Ok(number) = ended {
-                running.remove(&number);
+            if let Ok(request_id) = ended {
+                running.remove(&request_id);
             }
         }
         let Header::Request { to, at } = message.header else {
-            running.remove(&number).inspect(AbortHandle::abort);
+            running.remove(&request_id).inspect(AbortHandle::abort);
             return;
         };
         let Some(address) = QuicAddress::new(&at).filter(|_| running.len() < MAX_PROXIED) else {
             let refusal = ProxyError::local("too many requests, or no usable address");
             // If the queue is full too, the request times out.
-            let _ = answers.try_send(Message::of_outcome(number, Err(refusal)));
+            let _ = answers.try_send(Message::of_outcome(request_id, Err(refusal)));
             return;
         };
         let (node, answers) = (node.clone(), answers.clone());
         let task = tasks.spawn(async move {
             let progress =
-                |sent| drop(answers.try_send(Message::without_frame(number, Header::Progress { sent })));
+                |sent| drop(answers.try_send(Message::without_frame(request_id, Header::Progress { sent })));
             let to = Contact::new(NodeId::from_bytes(to), address);
             let outcome = node.proxy_request(from, &to, message.frame, &progress).await;
             // The command may have ended.
-            let _ = answers.send(Message::of_outcome(number, outcome)).await;
-            number
+            let _ = answers.send(Message::of_outcome(request_id, outcome)).await;
+            request_id
         });
-        running.insert(number, task);
+        running.insert(request_id, task);
     };
     exchange(stream, outgoing, received).await;
 }
@@ -197,7 +197,7 @@ impl Proxy {
             next: AtomicU64::new(0),
         };
         let received = move |message: Message| {
-            if let Some(request) = in_flight.lock().get(&message.number) {
+            if let Some(request) = in_flight.lock().get(&message.request_id) {
                 request.send_replace(Some(message));
             }
         };
@@ -208,16 +208,16 @@ impl Proxy {
 /// Removes a request when it is dropped, and cancels it at the node unless it has ended.
 struct Pending<'a> {
     proxy: &'a Proxy,
-    number: u64,
+    request_id: u64,
     has_ended: bool,
 }
 
 impl Drop for Pending<'_> {
     fn drop(&mut self) {
-        self.proxy.in_flight.lock().remove(&self.number);
+        self.proxy.in_flight.lock().remove(&self.request_id);
         if !self.has_ended {
             // If the queue is full, the node cancels the request at the end of the command.
-            let cancel = Message::without_frame(self.number, Header::Cancel);
+            let cancel = Message::without_frame(self.request_id, Header::Cancel);
             let _ = self.proxy.requests.try_send(cancel);
         }
     }
@@ -255,19 +255,19 @@ impl Transport for Proxy {
         frame: Bytes,
         progress: &(dyn Fn(bool) + Sync),
     ) -> Result<Answer, ProxyError> {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let request_id = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, mut updates) = watch::channel(None);
-        self.in_flight.lock().insert(number, sender);
+        self.in_flight.lock().insert(request_id, sender);
         let mut pending = Pending {
             proxy: self,
-            number,
+            request_id,
             has_ended: false,
         };
         let header = Header::Request {
             to: to.id.to_bytes(),
             at: to.address.sockets().to_vec(),
         };
-        let sent = self.requests.send(Message::new(number, header, frame)).await;
+        let sent = self.requests.send(Message::new(request_id, header, frame)).await;
         while sent.is_ok() && updates.changed().await.is_ok() {
             let Some(Message { header, frame, .. }) = updates.borrow_and_update().clone() else {
                 continue;

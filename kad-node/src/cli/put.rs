@@ -19,7 +19,7 @@ use super::client::with_node;
 use super::lists::ItemReporter;
 use super::parse::until;
 use super::progress::Progress;
-use super::reply::{self, Answer, CommandResult, with_expiry};
+use super::reply::{self, CommandResult, Output, with_expiry};
 use super::stored::{contact_json, replicas};
 use super::streams::Source;
 use super::transfer;
@@ -82,7 +82,7 @@ impl fmt::Display for Parity {
     }
 }
 
-const PUBLIC: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
+const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
 
 pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let replicas = match args.copies.as_str() {
@@ -99,31 +99,33 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
         let source = Source::open(file).await?;
         return with_node(&args.client, async |node| {
             let progress = Progress::bytes("storing", source.size());
-            Ok(answer(&transfer::put(node, source, options, &progress).await?))
+            Ok(stored_output(
+                &transfer::upload(node, source, options, &progress).await?,
+            ))
         })
         .await;
     }
-    let files = many::files(args.files, args.list.as_deref()).await?;
+    let files = many::files_to_store(args.files, args.list.as_deref()).await?;
     with_node(&args.client, async |node| {
         let mut reporter = ItemReporter::new("storing", files.len());
         let expires = until(UnixTime::system() + options.put.ttl);
-        many::put(node, files, options, &mut reporter).await?;
-        let answer = reporter.end(json!({}), "files", "stored")?;
+        many::put_files(node, files, options, &mut reporter).await?;
+        let summary = reporter.finish(json!({}), "files", "stored")?;
         // Standard output is a list for other commands.
         if std::io::stderr().is_terminal() {
             if !options.encrypt {
-                reply::notice(PUBLIC);
+                reply::notice(UNENCRYPTED_NOTICE);
             }
             reply::notice(&format!(
                 "the files expire {expires}; 'kad-node pin add --list' has a node renew them"
             ));
         }
-        Ok(answer)
+        Ok(summary)
     })
     .await
 }
 
-fn answer(stored: &StoredFile<QuicAddress>) -> Answer {
+fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
     let reference = stored.reference().reveal();
     let fields = json!({
         "key": stored.key.to_string(),
@@ -142,7 +144,7 @@ fn answer(stored: &StoredFile<QuicAddress>) -> Answer {
     });
     let mut lines = vec![format!("key      {}", reference.as_str())];
     if stored.secret.is_none() {
-        lines.push(format!("public   {PUBLIC}"));
+        lines.push(format!("public   {UNENCRYPTED_NOTICE}"));
     }
     lines.push(format!("bytes    {}\nchunks   {}", stored.bytes, stored.chunks));
     if stored.parity > 0 {
@@ -159,5 +161,5 @@ fn answer(stored: &StoredFile<QuicAddress>) -> Answer {
         (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
     };
     lines.push(replicas(stored.expires, &copies, holders));
-    Answer::new(with_expiry(fields, stored.expires), lines.join("\n"))
+    Output::new(with_expiry(fields, stored.expires), lines.join("\n"))
 }

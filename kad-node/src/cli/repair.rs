@@ -9,10 +9,10 @@ use kad_node::{NodeError, PutOptions, RecordError};
 use serde_json::json;
 
 use super::arguments::ClientArgs;
-use super::client::{hint_at_kind, with_node};
+use super::client::{with_kind_hint, with_node};
 use super::parse::{parse_bytes, parse_duration, parse_key};
 use super::progress::Progress;
-use super::reply::{Answer, CommandResult};
+use super::reply::{CommandResult, Output};
 
 /// Default of `--max-bytes`: 100 GB take some hours at 10 MB/s.
 const MAX_BYTES: u64 = 100_000_000_000;
@@ -48,12 +48,12 @@ pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
             return Err(NodeError::Record(RecordError::BadLifetime).into());
         }
         let progress = Progress::bytes("checking", None);
-        let report = |done: files::Progress| progress.reach(done.bytes, done.total);
+        let report = |done: files::Progress| progress.set_bytes(done.bytes, done.total);
         let result = node.files().repair(key, options, report).await;
         drop(progress);
         let file = match result {
             Ok(file) => file,
-            Err(error) => return Err(hint_at_kind(node, key.to_bytes(), error.into()).await),
+            Err(error) => return Err(with_kind_hint(node, key.to_bytes(), error.into()).await),
         };
         let (checked, stored, failed) = (file.repair.checked, file.repair.stored, file.repair.failed);
         let fields = json!({
@@ -75,7 +75,7 @@ pub(crate) async fn repair(args: RepairArgs) -> CommandResult {
         if failed > 0 {
             text += &format!("; {failed} could not be repaired, try again");
         }
-        Ok(Answer::new(fields, text).negative_if(failed > 0))
+        Ok(Output::new(fields, text).failed_if(failed > 0))
     })
     .await
 }

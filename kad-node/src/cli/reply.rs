@@ -20,24 +20,24 @@ use super::parse::date;
 use super::untrusted::Untrusted;
 
 /// Exit status: not found, too few replicas, or no answer.
-pub(crate) const NEGATIVE: u8 = 1;
+pub(crate) const EXIT_FAILURE: u8 = 1;
 /// Exit status: wrong usage or input.
-pub(crate) const USAGE: u8 = 2;
+pub(crate) const EXIT_USAGE: u8 = 2;
 /// Shells add this to the number of the signal that ended a command.
-const SIGNALLED: u8 = 128;
+const EXIT_SIGNAL_BASE: u8 = 128;
 
-pub(crate) type CommandResult = Result<Answer, Failure>;
+pub(crate) type CommandResult = Result<Output, Failure>;
 
 /// The output of a command, as JSON and as text. An empty text prints nothing. A running node also sends this type over
 /// its control socket.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct Output {
     code: u8,
     pub(crate) json: Value,
     pub(crate) text: String,
 }
 
-impl Answer {
+impl Output {
     pub(crate) fn new(json: Value, text: String) -> Self {
         Self { code: 0, json, text }
     }
@@ -47,15 +47,15 @@ impl Answer {
         Self::new(json, String::new())
     }
 
-    /// Sets exit status 1 if `is_negative`.
-    pub(crate) fn negative_if(self, is_negative: bool) -> Self {
-        let code = if is_negative { NEGATIVE } else { self.code };
+    /// Sets exit status 1 if `has_failed`.
+    pub(crate) fn failed_if(self, has_failed: bool) -> Self {
+        let code = if has_failed { EXIT_FAILURE } else { self.code };
         Self { code, ..self }
     }
 
     /// Sets the exit status of a command that this signal ended.
-    pub(crate) fn ended_by(self, signal: SignalKind) -> Self {
-        let code = status_after(signal);
+    pub(crate) fn interrupted_by(self, signal: SignalKind) -> Self {
+        let code = exit_status(signal);
         Self { code, ..self }
     }
 
@@ -68,14 +68,14 @@ impl Answer {
             text.is_empty()
         };
         if !is_empty {
-            item(&json, text);
+            print_item(&json, text);
         }
     }
 }
 
 /// The global flags.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
-pub(crate) struct Style {
+pub(crate) struct GlobalFlags {
     /// Print the result, or the error, as JSON
     #[arg(long, global = true)]
     json: bool,
@@ -88,46 +88,46 @@ pub(crate) struct Style {
 }
 
 /// Set once, before the command begins.
-static STYLE: OnceLock<Style> = OnceLock::new();
+static FLAGS: OnceLock<GlobalFlags> = OnceLock::new();
 
-pub(crate) fn set_style(style: Style) {
-    STYLE.get_or_init(|| style);
+pub(crate) fn set_flags(flags: GlobalFlags) {
+    FLAGS.get_or_init(|| flags);
 }
 
-pub(crate) fn style() -> Style {
-    STYLE.get().copied().unwrap_or_default()
+pub(crate) fn flags() -> GlobalFlags {
+    FLAGS.get().copied().unwrap_or_default()
 }
 
 pub(crate) fn is_json() -> bool {
-    style().json
+    flags().json
 }
 
 /// Whether progress and notices are hidden.
 pub(crate) fn is_quiet() -> bool {
-    style().json || style().quiet
+    flags().json || flags().quiet
 }
 
 /// Prints the outcome of a command, and returns its exit status. If `is_pipe`, standard output has the data of a peer,
 /// and JSON goes to standard error.
 pub(crate) fn finish(outcome: CommandResult, is_pipe: bool) -> ExitCode {
     let code = match outcome {
-        Ok(answer) if is_json() && is_pipe => {
-            aside_json(&answer.json);
-            answer.code
+        Ok(output) if is_json() && is_pipe => {
+            eprint_json(&output.json);
+            output.code
         }
-        Ok(mut answer) => {
-            answer.print();
-            answer.code
+        Ok(mut output) => {
+            output.print();
+            output.code
         }
-        Err(failure) if failure.sentence.is_empty() => failure.code,
+        Err(failure) if failure.message.is_empty() => failure.code,
         Err(failure) => {
-            let object = json!({ "error": failure.sentence });
+            let object = json!({ "error": failure.message });
             if is_json() && !is_pipe {
-                line(object.to_string());
+                print_line(object.to_string());
             }
-            aside(&format!("error: {}", failure.sentence));
+            eprint_line(&format!("error: {}", failure.message));
             if is_json() && is_pipe {
-                aside_json(&object);
+                eprint_json(&object);
             }
             failure.code
         }
@@ -136,42 +136,42 @@ pub(crate) fn finish(outcome: CommandResult, is_pipe: bool) -> ExitCode {
 }
 
 /// Prints a result to standard output, as an object or as text.
-pub(crate) fn item(fields: &Value, text: impl AsRef<[u8]>) {
+pub(crate) fn print_item(fields: &Value, text: impl AsRef<[u8]>) {
     match is_json() {
-        true => line(fields.to_string()),
-        false => line(text),
+        true => print_line(fields.to_string()),
+        false => print_line(text),
     }
 }
 
 /// Prints a notice to standard error, unless these are hidden.
 pub(crate) fn notice(text: &str) {
     if !is_quiet() {
-        aside(text);
+        eprint_line(text);
     }
 }
 
 /// Prints to standard output. Write errors, such as a closed pipe, are ignored.
-pub(crate) fn line(text: impl AsRef<[u8]>) {
-    let _ = try_line(text);
+pub(crate) fn print_line(text: impl AsRef<[u8]>) {
+    let _ = try_print_line(text);
 }
 
 /// Prints to standard output, and fails if its reader has closed it.
-pub(crate) fn try_line(text: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub(crate) fn try_print_line(text: impl AsRef<[u8]>) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     let written = out.write_all(&[text.as_ref(), b"\n"].concat());
     written
         .and_then(|()| out.flush())
-        .map_err(|_| Failure::unwanted())
+        .map_err(|_| Failure::stdout_closed())
 }
 
 /// Prints a line to standard error, with control characters escaped: it may contain text from peers.
-pub(crate) fn aside(text: &str) {
+pub(crate) fn eprint_line(text: &str) {
     // A failure could be reported nowhere else.
     let _ = writeln!(io::stderr(), "{}", Untrusted(text.as_bytes()));
 }
 
 /// Prints an object to standard error, as one line.
-pub(crate) fn aside_json(fields: &Value) {
+pub(crate) fn eprint_json(fields: &Value) {
     let _ = writeln!(io::stderr(), "{fields}");
 }
 
@@ -192,8 +192,8 @@ pub(crate) fn with_expiry(mut fields: Value, expires: UnixTime) -> Value {
     fields
 }
 
-fn status_after(signal: SignalKind) -> u8 {
-    SIGNALLED + u8::try_from(signal.as_raw_value()).unwrap_or_default()
+fn exit_status(signal: SignalKind) -> u8 {
+    EXIT_SIGNAL_BASE + u8::try_from(signal.as_raw_value()).unwrap_or_default()
 }
 
 /// The error of a command: an exit status, and a message that says what was wrong and what to do. An empty message prints
@@ -202,45 +202,45 @@ fn status_after(signal: SignalKind) -> u8 {
 pub(crate) struct Failure {
     pub(crate) code: u8,
     #[serde(rename = "sentence")]
-    pub(crate) sentence: String,
+    pub(crate) message: String,
 }
 
 impl Failure {
-    fn with_code(code: u8, sentence: impl Display) -> Self {
-        let sentence = sentence.to_string();
-        Self { code, sentence }
+    fn with_code(code: u8, message: impl Display) -> Self {
+        let message = message.to_string();
+        Self { code, message }
     }
 
     /// Exit status 1: not found, too few replicas, or no answer.
-    pub(crate) fn negative(sentence: impl Display) -> Self {
-        Self::with_code(NEGATIVE, sentence)
+    pub(crate) fn new(message: impl Display) -> Self {
+        Self::with_code(EXIT_FAILURE, message)
     }
 
     /// Exit status 2: wrong usage or input.
-    pub(crate) fn usage(sentence: impl Display) -> Self {
-        Self::with_code(USAGE, sentence)
+    pub(crate) fn usage(message: impl Display) -> Self {
+        Self::with_code(EXIT_USAGE, message)
     }
 
     /// A signal ended the command. Nothing is printed, because the user has sent the signal.
-    pub(crate) fn ended_by(signal: SignalKind) -> Self {
-        Self::with_code(status_after(signal), "")
+    pub(crate) fn interrupted_by(signal: SignalKind) -> Self {
+        Self::with_code(exit_status(signal), "")
     }
 
     /// The reader of standard output has closed it, as `head` does. The command ends silently with exit status 0.
-    pub(crate) fn unwanted() -> Self {
+    pub(crate) fn stdout_closed() -> Self {
         Self::with_code(0, "")
     }
 
     /// Appends a hint, after a semicolon.
-    pub(crate) fn and(self, hint: &str) -> Self {
-        Self::with_code(self.code, format!("{}; {hint}", self.sentence))
+    pub(crate) fn with_hint(self, hint: &str) -> Self {
+        Self::with_code(self.code, format!("{}; {hint}", self.message))
     }
 
     /// Replaces the description of the error. The hint stays.
-    pub(crate) fn about(self, description: impl Display) -> Self {
+    pub(crate) fn with_description(self, description: impl Display) -> Self {
         let failure = Self::with_code(self.code, description);
-        match self.sentence.split_once("; ") {
-            Some((_, hint)) => failure.and(hint),
+        match self.message.split_once("; ") {
+            Some((_, hint)) => failure.with_hint(hint),
             None => failure,
         }
     }
@@ -255,10 +255,10 @@ impl From<ConnectError> for Failure {
                 "this is the id of this node itself; give that of the peer, which 'kad-node listen' prints there",
             ),
             error @ ConnectError::Transport(quic::ConnectError::NotListening { .. }) => {
-                let advice = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
-                Self::negative(error).and(advice)
+                let hint = "run 'kad-node listen' there, or 'kad-node run --allow-forward PORT --from ID' for its ports";
+                Self::new(error).with_hint(hint)
             }
-            other => Self::negative(other),
+            other => Self::new(other),
         }
     }
 }
@@ -272,21 +272,21 @@ impl From<NodeError> for Failure {
             ),
             NodeError::Record(error) => Self::usage(error),
             NodeError::QuorumNotMet { acknowledged: 0, .. } => {
-                Self::negative("no node acknowledged the record; try again")
+                Self::new("no node acknowledged the record; try again")
             }
-            NodeError::QuorumNotMet { acknowledged, wanted } => Self::negative(format!(
+            NodeError::QuorumNotMet { acknowledged, wanted } => Self::new(format!(
                 "{acknowledged} of the {wanted} nodes of the quorum acknowledged the record, and store it until it \
                  expires; try again, or lower --quorum"
             )),
-            NodeError::HoldersFailed { .. } => Self::negative(error).and("try again later, or add nodes"),
+            NodeError::HoldersFailed { .. } => Self::new(error).with_hint("try again later, or add nodes"),
             NodeError::Denied(refusal) => Self::usage(format!("this node refuses the record: {refusal}")),
             NodeError::Conflict { current: 0 } => {
-                Self::negative("the record does not exist; create it with --expected 0")
+                Self::new("the record does not exist; create it with --expected 0")
             }
-            NodeError::Conflict { current } => Self::negative(format!(
+            NodeError::Conflict { current } => Self::new(format!(
                 "version {current} exists already; read it and write a newer one"
             )),
-            other => Self::negative(other),
+            other => Self::new(other),
         }
     }
 }
@@ -310,25 +310,25 @@ impl From<JoinError> for Failure {
 
 impl From<SpawnError> for Failure {
     fn from(error: SpawnError) -> Self {
-        let advice = match &error {
+        let hint = match &error {
             SpawnError::Bind(_) => "; give another address with --listen (port 0 is any free port)",
             SpawnError::Store(_) => "; move it away, or give another directory with --data",
-            SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => advice_on(source),
+            SpawnError::Data { source, .. } | SpawnError::Records { source, .. } => io_hint(source),
             SpawnError::Key(
                 KeyFileError::Unwritable { source, .. } | KeyFileError::Unreadable { source, .. },
-            ) => advice_on(source),
+            ) => io_hint(source),
             // The error has its own hint.
             SpawnError::Key(KeyFileError::Empty { .. }) => "",
             SpawnError::Table(_) => "; change limits.table_contacts in the config file",
             SpawnError::Key(_) => "; make a key file with 'kad-node key new'",
             _ => "",
         };
-        Self::usage(format!("{}{advice}", chain(&error)))
+        Self::usage(format!("{}{hint}", error_chain(&error)))
     }
 }
 
 /// The hint for an I/O error in the data directory.
-fn advice_on(error: &io::Error) -> &'static str {
+fn io_hint(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
             "; let this user read and write it, run the node as its owner, or give another directory with --data"
@@ -344,9 +344,9 @@ fn advice_on(error: &io::Error) -> &'static str {
 impl From<GetFileError> for Failure {
     fn from(error: GetFileError) -> Self {
         match error {
-            GetFileError::TooLarge { .. } => Self::usage(error).and("raise the limit with --max-bytes"),
+            GetFileError::TooLarge { .. } => Self::usage(error).with_hint("raise the limit with --max-bytes"),
             GetFileError::DiskFull { .. } => {
-                Self::usage(error).and("make space there, or give another file with -o")
+                Self::usage(error).with_hint("make space there, or give another file with -o")
             }
             GetFileError::TinyValues
             | GetFileError::Target { .. }
@@ -354,19 +354,19 @@ impl From<GetFileError> for Failure {
             | GetFileError::Encrypted
             | GetFileError::WrongSecret
             | GetFileError::NotEncrypted => Self::usage(error),
-            _ => Self::negative(error),
+            _ => Self::new(error),
         }
     }
 }
 
 impl From<DenyFileError> for Failure {
     fn from(error: DenyFileError) -> Self {
-        Self::usage(chain(&error))
+        Self::usage(error_chain(&error))
     }
 }
 
 /// Formats an error and its causes in one line. Causes that the text already contains are left out.
-pub(crate) fn chain(error: &dyn Error) -> String {
+pub(crate) fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -391,7 +391,7 @@ mod tests {
             source: io,
         };
         assert_eq!(
-            chain(&error),
+            error_chain(&error),
             "the data directory /data cannot be used: the cable is out"
         );
     }
@@ -402,28 +402,28 @@ mod tests {
             path: "/data/records.redb".into(),
             source: io::ErrorKind::PermissionDenied.into(),
         });
-        assert!(records.sentence.contains("/data/records.redb"), "{records:?}");
+        assert!(records.message.contains("/data/records.redb"), "{records:?}");
         assert!(
-            records.sentence.contains("run the node as its owner"),
+            records.message.contains("run the node as its owner"),
             "{records:?}"
         );
         let key = Failure::from(SpawnError::Key(KeyFileError::Unwritable {
             path: "/data/key".into(),
             source: io::ErrorKind::StorageFull.into(),
         }));
-        assert!(key.sentence.contains("make space there"), "{key:?}");
+        assert!(key.message.contains("make space there"), "{key:?}");
     }
 
     #[test]
     fn errors_name_the_flag_that_helps() {
         let lost = Failure::from(JoinError::NoBootstrapNodes);
-        assert_eq!(lost.code, USAGE);
-        assert!(lost.sentence.contains("--bootstrap"));
+        assert_eq!(lost.code, EXIT_USAGE);
+        assert!(lost.message.contains("--bootstrap"));
         let few = Failure::from(NodeError::QuorumNotMet {
             acknowledged: 1,
             wanted: 3,
         });
-        assert_eq!(few.code, NEGATIVE);
-        assert!(few.sentence.contains("--quorum"));
+        assert_eq!(few.code, EXIT_FAILURE);
+        assert!(few.message.contains("--quorum"));
     }
 }

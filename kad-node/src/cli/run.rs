@@ -20,16 +20,16 @@ use tokio::time::MissedTickBehavior;
 
 use self::control::Control;
 use super::arguments::JoinArgs;
-use super::config::{ConfigFile, Role, Table, given_or};
-use super::control::named;
-use super::forward::serve::ForwardArgs;
+use super::config::{Role, Settings, Table, given_or};
+use super::control::given_directory;
+use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
 use super::log::{Log, LogFormat};
 use super::parse::{parse_duration, parse_listen};
 use super::pinner::Pinner;
-use super::reply::{self, Answer, CommandResult, Failure};
-use super::signals::{Stop, listen_to};
-use super::status::Running;
+use super::reply::{self, CommandResult, Failure, Output};
+use super::signals::{Signals, catch_signal};
+use super::status::RunningNode;
 
 #[derive(Debug, clap::Args)]
 #[command(
@@ -86,7 +86,7 @@ pub(crate) struct Args {
     #[arg(long)]
     no_port_mapping: bool,
     #[command(flatten)]
-    forward: ForwardArgs,
+    forward: ForwardPolicy,
     #[command(flatten)]
     pub(crate) join: JoinArgs,
     /// Use mDNS on loopback too [default: only if other machines can reach this node]
@@ -106,10 +106,10 @@ impl Args {
     }
 
     /// The config file, or the defaults, overridden by these flags.
-    fn settings(&self) -> Result<ConfigFile, Failure> {
+    fn settings(&self) -> Result<Settings, Failure> {
         let mut settings = self.join.settings()?;
         settings.listen = given_or(&self.listen, &settings.listen);
-        settings.data = named(self.data.as_ref()).or(settings.data);
+        settings.data = given_directory(self.data.as_ref()).or(settings.data);
         settings.key = self.key.clone().or(settings.key);
         settings.deny = self.deny.clone().or(settings.deny);
         settings.metrics = self.metrics.or(settings.metrics);
@@ -121,7 +121,7 @@ impl Args {
         Ok(settings)
     }
 
-    fn builder(&self, settings: &ConfigFile) -> Result<Builder, Failure> {
+    fn builder(&self, settings: &Settings) -> Result<Builder, Failure> {
         let mut builder = settings
             .builder(if self.mdns { Mdns::Always } else { Mdns::Auto })?
             .role(settings.role.into())
@@ -153,11 +153,11 @@ const SIGXFSZ: i32 = 25;
 /// Runs a node that pins these files, and those that its data directory pins already.
 pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
     let settings = args.settings()?;
-    let _log = Log::of_daemon(args.log_format, &settings.log)?;
-    let mut stop = Stop::of_daemon()?;
-    let hangup = listen_to(SignalKind::hangup())?;
+    let _log = Log::for_daemon(args.log_format, &settings.log)?;
+    let mut signals = Signals::for_daemon()?;
+    let hangup = catch_signal(SignalKind::hangup())?;
     // With the signal caught, such a write fails instead of ending the process.
-    let _too_large = listen_to(SignalKind::from_raw(SIGXFSZ))?;
+    let _too_large = catch_signal(SignalKind::from_raw(SIGXFSZ))?;
 
     let data = settings.data.as_deref();
     if !pin.is_empty() {
@@ -175,14 +175,14 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         Some(address) => Some(metrics::listen(address).await?),
         None => None,
     };
-    let node = stop.interruptible(builder.spawn().err_into()).await?;
+    let node = signals.interruptible(builder.spawn().err_into()).await?;
     let mut tasks = JoinSet::new();
     let started = async {
         forward.serve(&node)?;
         announce::announce(&node, &settings);
         tasks.spawn(watch_joining(node.clone()));
         tasks.spawn(reload(node.clone(), settings.deny.clone(), hangup));
-        let running = Running {
+        let running = RunningNode {
             node: node.clone(),
             role: settings.role.into(),
             data: settings.data.clone(),
@@ -207,7 +207,7 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
                 tasks.spawn(pinner.run(settings.limits().max_own_bytes));
             }
         }
-        wait_for_stop(&node, stop.signal()).await
+        wait_for_stop(&node, signals.recv()).await
     };
     let outcome = started.await;
     // No other line may follow the last one, which reports the end.
@@ -218,12 +218,13 @@ pub(crate) async fn execute(args: Args, pin: Vec<Key>) -> CommandResult {
         return Err(failure);
     }
     tracing::info!("stopping; a second signal ends the process at once");
-    stop.interruptible(shut_down(&node, settings.hand_off(), data))
+    signals
+        .interruptible(shut_down(&node, settings.hand_off(), data))
         .await
 }
 
 /// Prints the status at an interval, until the node stops.
-async fn report(running: Running, every: Duration) {
+async fn report(running: RunningNode, every: Duration) {
     let mut ticks = tokio::time::interval(every);
     // Counters are totals since the start, so missed reports can be skipped.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -232,7 +233,7 @@ async fn report(running: Running, every: Duration) {
         let Ok(status) = running.status().await else {
             return;
         };
-        reply::item(&json!({ "report": status.json }), status.text);
+        reply::print_item(&json!({ "report": status.json }), status.text);
     }
 }
 
@@ -258,14 +259,14 @@ async fn shut_down(node: &Node, hand_off: Duration, data: Option<&Path>) -> Comm
         "invalid_responses": stats.invalid_responses,
         "clock_offset": stats.clock_offset,
     });
-    Ok(Answer::new(fields, text))
+    Ok(Output::new(fields, text))
 }
 
 /// Waits for a signal. If the node stops without one, the command fails, so that a service manager restarts it.
 async fn wait_for_stop(node: &Node, signal: impl Future) -> Result<(), Failure> {
     tokio::select! {
         _ = signal => Ok(()),
-        () = node.ended() => Err(Failure::negative("the node has stopped unexpectedly; see its log, and restart it")),
+        () = node.ended() => Err(Failure::new("the node has stopped unexpectedly; see its log, and restart it")),
     }
 }
 
@@ -308,7 +309,10 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
         let list = match DenyList::read(path) {
             Ok(list) => list,
             Err(error) => {
-                tracing::warn!("{}; the previous list stays in effect", reply::chain(&error));
+                tracing::warn!(
+                    "{}; the previous list stays in effect",
+                    reply::error_chain(&error)
+                );
                 continue;
             }
         };
@@ -337,6 +341,6 @@ mod tests {
         let failure = wait_for_stop(&node, tokio::time::sleep(Duration::from_secs(60)))
             .await
             .unwrap_err();
-        assert_eq!(failure.code, reply::NEGATIVE);
+        assert_eq!(failure.code, reply::EXIT_FAILURE);
     }
 }

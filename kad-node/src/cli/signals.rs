@@ -6,33 +6,33 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::reply::Failure;
 
 /// Catches a signal from now on, so that it no longer ends the process.
-pub(crate) fn listen_to(kind: SignalKind) -> Result<Signal, Failure> {
+pub(crate) fn catch_signal(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
 /// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation on.
-pub(crate) struct Stop {
+pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     /// `None` for a daemon, which reloads files on SIGHUP, and under `nohup`.
     hangup: Option<Signal>,
 }
 
-impl Stop {
+impl Signals {
     /// For a command at a terminal.
     pub(crate) fn new() -> Result<Self, Failure> {
-        let mut stop = Self::of_daemon()?;
+        let mut signals = Self::for_daemon()?;
         if !is_hangup_ignored() {
-            stop.hangup = Some(listen_to(SignalKind::hangup())?);
+            signals.hangup = Some(catch_signal(SignalKind::hangup())?);
         }
-        Ok(stop)
+        Ok(signals)
     }
 
     /// For a daemon, which SIGHUP does not end.
-    pub(crate) fn of_daemon() -> Result<Self, Failure> {
+    pub(crate) fn for_daemon() -> Result<Self, Failure> {
         Ok(Self {
-            interrupt: listen_to(SignalKind::interrupt())?,
-            terminate: listen_to(SignalKind::terminate())?,
+            interrupt: catch_signal(SignalKind::interrupt())?,
+            terminate: catch_signal(SignalKind::terminate())?,
             hangup: None,
         })
     }
@@ -41,7 +41,7 @@ impl Stop {
     ///
     /// # Cancel safety
     /// Dropping the future loses no signal.
-    pub(crate) async fn signal(&mut self) -> SignalKind {
+    pub(crate) async fn recv(&mut self) -> SignalKind {
         let hangup = OptionFuture::from(self.hangup.as_mut().map(Signal::recv));
         tokio::select! {
             _ = self.interrupt.recv() => SignalKind::interrupt(),
@@ -57,7 +57,7 @@ impl Stop {
     ) -> Result<T, Failure> {
         tokio::select! {
             biased;
-            signal = self.signal() => Err(Failure::ended_by(signal)),
+            signal = self.recv() => Err(Failure::interrupted_by(signal)),
             result = work => result,
         }
     }

@@ -9,14 +9,14 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_node::{JoinError, JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
 use serde_json::json;
 
-use super::reply::Answer;
+use super::reply::Output;
 use super::stored::{addresses, contact_list};
 
 /// Free space below which a disk counts as nearly full: this, or a twentieth of a smaller disk.
-const LEAST_FREE: u64 = 1_000_000_000;
+const MIN_FREE_BYTES: u64 = 1_000_000_000;
 
 /// Clocks that differ by more seconds get a warning. Records of a clock ten minutes ahead are refused.
-const CLOCK_WARNING: u64 = 60;
+const CLOCK_WARNING_SECS: u64 = 60;
 
 pub(crate) const STATUS_HELP: &str = "Examples:\n  kad-node status\n  kad-node status --data /var/lib/kad-node --json\n\n\
     Exit status 0: the node is healthy. Exit status 1: it does not run, has no peers, cannot store records, or its disk is \
@@ -26,16 +26,16 @@ pub(crate) const PEERS_HELP: &str = "Example:\n  kad-node peers --data /var/lib/
 
 /// A running node, and how it was started.
 #[derive(Debug, Clone)]
-pub(crate) struct Running {
+pub(crate) struct RunningNode {
     pub(crate) node: Node,
     pub(crate) role: RoleChoice,
     pub(crate) data: Option<PathBuf>,
     pub(crate) started: Instant,
 }
 
-impl Running {
+impl RunningNode {
     /// The answer to `status`.
-    pub(crate) async fn status(&self) -> Result<Answer, NodeError> {
+    pub(crate) async fn status(&self) -> Result<Output, NodeError> {
         let node = &self.node;
         let stats = node.stats().await?;
         let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
@@ -46,7 +46,7 @@ impl Running {
         let health = if is_healthy { "healthy" } else { "unhealthy" };
         let skew = core
             .clock_offset
-            .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING);
+            .filter(|offset| offset.unsigned_abs() > CLOCK_WARNING_SECS);
         let warning = skew.map(|offset| {
             format!("the clocks of the peers differ by {offset:+} s from that of this machine; set it, for instance with NTP")
         });
@@ -56,7 +56,7 @@ impl Running {
         at.sort_unstable();
         at.dedup();
         let relays: Vec<_> = relays.map(|relay| relay.id.to_string()).collect();
-        let (role, why) = (role_name(node), why(node, self.role, &reachability));
+        let (role, why) = (role_name(node), role_reason(node, self.role, &reachability));
         let size = core.network_size.map(|size| size.nodes);
         let uptime = Duration::from_secs(self.started.elapsed().as_secs());
         let version = env!("CARGO_PKG_VERSION");
@@ -114,17 +114,17 @@ impl Running {
             "uptime_s": uptime.as_secs(),
             "version": version,
         });
-        Ok(Answer::new(fields, lines.join("\n")).negative_if(!is_healthy))
+        Ok(Output::new(fields, lines.join("\n")).failed_if(!is_healthy))
     }
 
     /// The answer to `peers`.
-    pub(crate) async fn peers(&self) -> Result<Answer, NodeError> {
+    pub(crate) async fn peers(&self) -> Result<Output, NodeError> {
         let (peers, table) = contact_list(self.node.contacts().await?);
         let text = match peers.is_empty() {
             true => "the node has no peers; 'kad-node status' says what to do".to_owned(),
             false => table,
         };
-        Ok(Answer::new(json!({ "peers": peers }), text))
+        Ok(Output::new(json!({ "peers": peers }), text))
     }
 }
 
@@ -146,7 +146,7 @@ impl Disk {
     }
 
     fn is_nearly_full(self) -> bool {
-        self.free < LEAST_FREE.min(self.size / 20)
+        self.free < MIN_FREE_BYTES.min(self.size / 20)
     }
 }
 
@@ -180,7 +180,7 @@ pub(crate) fn problems(node: &Node, contacts: usize, disk: Option<Disk>) -> Vec<
 }
 
 /// Why the node is in its role, and how to change that.
-fn why<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> String {
+fn role_reason<A>(node: &Node, choice: RoleChoice, reachability: &PeerRecord<A>) -> String {
     let mut candidates = reachability.candidates.iter();
     let verified = candidates.find(|candidate| candidate.kind == CandidateKind::Verified);
     match (choice, *node.role().borrow(), verified) {

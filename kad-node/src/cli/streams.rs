@@ -34,18 +34,18 @@ impl Source {
         let name = path.display().to_string();
         let failed = |error: io::Error| unreadable(&name, &error);
         let file = File::open(path).await.map_err(failed)?;
-        let about = file.metadata().await.map_err(failed)?;
-        if about.is_dir() {
+        let metadata = file.metadata().await.map_err(failed)?;
+        if metadata.is_dir() {
             return Err(Failure::usage(format!(
                 "{name} is a directory; store the files in it with 'find {name} -type f | kad-node put --list -'"
             )));
         }
-        let again = match about.is_file() {
+        let handle = match metadata.is_file() {
             true => Some(file.try_clone().await.map_err(failed)?.into_std().await),
             false => None,
         };
         Ok(Self {
-            file: again.map(|file| (file, about)),
+            file: handle.map(|file| (file, metadata)),
             reader: Box::pin(file),
             name,
         })
@@ -53,7 +53,7 @@ impl Source {
 
     /// Size in bytes of a regular file.
     pub(crate) fn size(&self) -> Option<u64> {
-        self.file.as_ref().map(|(_, about)| about.len())
+        self.file.as_ref().map(|(_, metadata)| metadata.len())
     }
 
     pub(crate) fn reader(&mut self) -> &mut (dyn AsyncRead + Send + Unpin) {
@@ -88,7 +88,7 @@ impl Source {
     /// Warns if a file changed while it was read, so that a mixture of its old and new content may have been stored.
     pub(crate) fn warn_if_changed(&self, bytes: u64) {
         if self.has_changed(bytes) {
-            reply::aside(&format!(
+            reply::eprint_line(&format!(
                 "warning: {} changed while it was read: {bytes} bytes were stored; store it again once it is complete",
                 self.name
             ));
@@ -98,11 +98,11 @@ impl Source {
     /// Whether the size or modification time of a file differs from when it was opened.
     fn has_changed(&self, bytes: u64) -> bool {
         // Files in /proc have size 0.
-        let Some((file, about)) = self.file.as_ref().filter(|(_, about)| about.len() > 0) else {
+        let Some((file, metadata)) = self.file.as_ref().filter(|(_, metadata)| metadata.len() > 0) else {
             return false;
         };
-        let is_newer = |now: Metadata| now.modified().ok() != about.modified().ok();
-        about.len() != bytes || file.metadata().is_ok_and(is_newer)
+        let is_newer = |now: Metadata| now.modified().ok() != metadata.modified().ok();
+        metadata.len() != bytes || file.metadata().is_ok_and(is_newer)
     }
 }
 
@@ -165,7 +165,7 @@ impl Sink {
     }
 
     /// Free space on the disk, if the sink is standard output and that is redirected to a file.
-    pub(crate) fn room(&self) -> Option<u64> {
+    pub(crate) fn free_space(&self) -> Option<u64> {
         let file = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned().ok()?);
         let disk = nix::sys::statvfs::fstatvfs(&file).ok()?;
         let is_on_disk = self.path.is_none() && file.metadata().ok()?.is_file() && disk.blocks() > 0;
@@ -192,7 +192,7 @@ impl Sink {
     pub(crate) fn failed(&self, error: &io::Error) -> Failure {
         match &self.path {
             Some(path) => unwritable(path, error),
-            None if error.kind() == io::ErrorKind::BrokenPipe => Failure::unwanted(),
+            None if error.kind() == io::ErrorKind::BrokenPipe => Failure::stdout_closed(),
             None => Failure::usage(format!("standard output cannot be written: {error}")),
         }
     }

@@ -19,8 +19,8 @@ use serde_json::json;
 use self::load::Summary;
 use super::parse::millis;
 use super::progress::Progress;
-use super::reply::{self, Answer, CommandResult, Failure};
-use super::signals::Stop;
+use super::reply::{self, CommandResult, Failure, Output};
+use super::signals::Signals;
 
 /// Each node needs a socket, some tasks and up to 20 MB of memory.
 const MAX_NODES: u64 = 1_000;
@@ -29,10 +29,10 @@ const MAX_NODES: u64 = 1_000;
 const MAX_JOINING: usize = 8;
 
 /// Interval between two checks whether a node is idle.
-const IDLE_CHECK: Duration = Duration::from_millis(10);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Longest wait for a node to become idle.
-const IDLE_WITHIN: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
@@ -82,49 +82,50 @@ fn share(text: &str) -> Result<f64, String> {
 }
 
 pub(crate) async fn execute(args: Args) -> CommandResult {
-    let mut stop = Stop::new()?;
+    let mut signals = Signals::new()?;
     let data = (args.store == Store::Redb).then(tempfile::tempdir).transpose();
-    let data = data.map_err(|error| Failure::usage(error).and("name a writable directory with TMPDIR"))?;
+    let data =
+        data.map_err(|error| Failure::usage(error).with_hint("name a writable directory with TMPDIR"))?;
     let demo = run(&args, data.as_ref().map(AsRef::as_ref));
-    let (mut answer, nodes, key) = stop.interruptible(demo).await?;
+    let (mut output, nodes, key) = signals.interruptible(demo).await?;
     if args.keep {
-        answer.print();
-        let (network, peer) = (name(), first(&nodes));
+        output.print();
+        let (network, peer) = (network_name(), first_address(&nodes));
         let join = format!("--network {network} --bootstrap {peer}");
-        reply::aside("The network is running. In another terminal:");
-        reply::aside(&format!("  kad-node put FILE {join}"));
-        reply::aside(&format!("  kad-node get {key} {join} -o copy"));
-        reply::aside("Press Ctrl-C to stop it.");
-        stop.signal().await;
+        reply::eprint_line("The network is running. In another terminal:");
+        reply::eprint_line(&format!("  kad-node put FILE {join}"));
+        reply::eprint_line(&format!("  kad-node get {key} {join} -o copy"));
+        reply::eprint_line("Press Ctrl-C to stop it.");
+        signals.recv().await;
     }
     join_all(nodes.iter().map(Node::shutdown)).await;
-    Ok(answer)
+    Ok(output)
 }
 
 /// Returns the result, the nodes that run, and the key of the file.
-async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, String), Failure> {
+async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, String), Failure> {
     let content = match &args.file {
         Some(path) => tokio::fs::read(path).await.map_err(|error| {
             let name = path.display();
             Failure::usage(format!("{name} cannot be read: {error}; give another file"))
         })?,
         None => {
-            let mut noise = vec![0; DEFAULT_BYTES];
-            getrandom::fill(&mut noise).map_err(Failure::usage)?;
-            noise
+            let mut random = vec![0; DEFAULT_BYTES];
+            getrandom::fill(&mut random).map_err(Failure::usage)?;
+            random
         }
     };
     if cfg!(debug_assertions) {
-        say("this build is not optimised; 'cargo run --release -- testnet' shows the real speed");
+        print_step("this build is not optimised; 'cargo run --release -- testnet' shows the real speed");
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut nodes = start(args.nodes as usize, data).await?;
-    let join_ms = millis(began.elapsed());
-    say(&format!("{} nodes have joined in {join_ms:.0} ms", nodes.len()));
+    let join_ms = millis(started_at.elapsed());
+    print_step(&format!("{} nodes have joined in {join_ms:.0} ms", nodes.len()));
 
     let mut errors = Vec::new();
     let mut check = |what: &str, summary: &Summary| {
-        say(&format!("  {what:<8}{summary}"));
+        print_step(&format!("  {what:<8}{summary}"));
         if summary.failed > 0 {
             errors.push(format!("{} {what} failed", summary.failed));
         }
@@ -135,15 +136,15 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     check("puts", &puts);
     check("gets", &gets);
 
-    let (began, total) = (Instant::now(), Some(content.len() as u64));
+    let (started_at, total) = (Instant::now(), Some(content.len() as u64));
     let bar = Progress::bytes("storing the file", total);
     let writer = nodes[nodes.len() - 1].files();
-    let report = |done: files::Progress| bar.reach(done.bytes, None);
+    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
     let put = writer.put(&content[..], FileOptions::default(), report);
-    let put = put.await.map_err(Failure::negative)?;
-    let put_ms = millis(began.elapsed());
+    let put = put.await.map_err(Failure::new)?;
+    let put_ms = millis(started_at.elapsed());
     drop(bar);
-    say(&format!(
+    print_step(&format!(
         "{} were stored in {put_ms:.0} ms: {} chunks, each at {} nodes or more",
         DecimalBytes(put.bytes),
         put.chunks,
@@ -156,15 +157,15 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
         // The node stops sending before it is dropped, so that its peers are not notified. This returns false only without QUIC.
         let _ = node.silence();
     }
-    say(&format!("{killed} nodes were killed without notice"));
+    print_step(&format!("{killed} nodes were killed without notice"));
     let (puts_after_kill, gets_after_kill) = load::puts_among_gets(&nodes, args.values.into()).await;
     check("puts", &puts_after_kill);
     check("gets", &gets_after_kill);
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     let bar = Progress::bytes("reading the file", total);
     let (mut copy, reader) = (Vec::new(), nodes[nodes.len() / 2].files());
-    let report = |done: files::Progress| bar.reach(done.bytes, None);
+    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
     match reader
         .get(put.key, &mut copy, FetchOptions::default(), report)
         .await
@@ -174,7 +175,7 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
         Ok(_) => {}
     }
     let error = (!errors.is_empty()).then(|| errors.join("; "));
-    let get_ms = millis(began.elapsed());
+    let get_ms = millis(started_at.elapsed());
     drop(bar);
     let text = match &error {
         None => format!("the others returned the file unchanged in {get_ms:.0} ms"),
@@ -199,23 +200,23 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
         "put_ms": put_ms,
         "get_ms": get_ms,
     });
-    Ok((Answer::new(fields, text).negative_if(error.is_some()), nodes, key))
+    Ok((Output::new(fields, text).failed_if(error.is_some()), nodes, key))
 }
 
 /// Prints a step of the demo.
-fn say(text: &str) {
+fn print_step(text: &str) {
     if !reply::is_quiet() {
-        reply::line(text);
+        reply::print_line(text);
     }
 }
 
 /// The name of the network, which differs between test networks on one machine.
-fn name() -> String {
+fn network_name() -> String {
     format!("testnet-{}", std::process::id())
 }
 
 /// The address of the first node.
-fn first(nodes: &[Node]) -> SocketAddr {
+fn first_address(nodes: &[Node]) -> SocketAddr {
     nodes[0].local().address.sockets()[0]
 }
 
@@ -223,14 +224,14 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
     let bar = Progress::items("starting nodes", count);
     let builder = |number: usize| {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let builder = Node::builder().network(name()).listen(listen);
+        let builder = Node::builder().network(network_name()).listen(listen);
         match data {
             Some(data) => builder.data(data.join(number.to_string())),
             None => builder,
         }
     };
     let mut nodes = vec![builder(0).spawn().await?];
-    let peer = first(&nodes);
+    let peer = first_address(&nodes);
     let joining = (1..count).map(|number| {
         let builder = builder(number).bootstrap(peer);
         async move {
@@ -245,7 +246,7 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
     let mut joining = stream::iter(joining).buffered(MAX_JOINING);
     while let Some(node) = joining.try_next().await? {
         nodes.push(node);
-        bar.count(nodes.len(), count);
+        bar.set_count(nodes.len(), count);
     }
     // A new node enters routing tables only after it has answered their PINGs.
     for node in &nodes {
@@ -256,12 +257,12 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
 
 /// Waits until a node has no queries and no requests in flight.
 async fn wait_until_idle(node: &Node) -> Result<(), Failure> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let stats = node.stats().await?.core;
-        if stats.queries + stats.in_flight == 0 || began.elapsed() >= IDLE_WITHIN {
+        if stats.queries + stats.in_flight == 0 || started_at.elapsed() >= IDLE_TIMEOUT {
             return Ok(());
         }
-        tokio::time::sleep(IDLE_CHECK).await;
+        tokio::time::sleep(IDLE_POLL_INTERVAL).await;
     }
 }

@@ -12,11 +12,11 @@ use super::arguments::ClientArgs;
 use super::client::{dht_client, with_own_node};
 use super::mutable::RecordArgs;
 use super::parse::{date, hex, parse_count, parse_duration, until};
-use super::reply::{self, Answer, CommandResult, Failure};
+use super::reply::{self, CommandResult, Failure, Output};
 use super::untrusted::Untrusted;
 
 /// Characters of a value that are printed without `--json`.
-const SHOWN: usize = 120;
+const SHOWN_CHARS: usize = 120;
 
 #[derive(Debug, Args)]
 #[command(
@@ -43,7 +43,7 @@ pub(crate) async fn watch(args: WatchArgs) -> CommandResult {
     with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
         let digits = NodeId::from_bytes(*args.record.public_key.as_bytes());
         tokio::select! {
-            answer = print_changes(node, &args) => answer,
+            output = print_changes(node, &args) => output,
             Ok(Some(_)) = node.find_node(digits) => Err(Failure::usage(
                 "this is the id of a node; give its public key, which 'kad-node key show' prints beside it",
             )),
@@ -63,7 +63,7 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
             Some(Ok(change)) => {
                 is_failing = false;
                 changes += 1;
-                reply::try_line(match reply::is_json() {
+                reply::try_print_line(match reply::is_json() {
                     true => fields(&change).to_string(),
                     false => text(&change),
                 })?;
@@ -71,13 +71,13 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
             // Only the first of several errors in a row is printed.
             Some(Err(error)) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    reply::aside(&format!("{error}; trying again"));
+                    reply::eprint_line(&format!("{error}; trying again"));
                 }
             }
             None => break,
         }
     }
-    Ok(Answer::json_only(json!({ "changes": changes })))
+    Ok(Output::json_only(json!({ "changes": changes })))
 }
 
 fn fields(change: &Change) -> Value {
@@ -103,8 +103,8 @@ fn text(change: &Change) -> String {
         return format!("version {} deleted", change.seq());
     };
     let text = String::from_utf8_lossy(&version.value);
-    let mut shown: String = text.chars().take(SHOWN).collect();
-    if text.chars().nth(SHOWN).is_some() {
+    let mut shown: String = text.chars().take(SHOWN_CHARS).collect();
+    if text.chars().nth(SHOWN_CHARS).is_some() {
         shown.push('…');
     }
     let (seq, bytes, expires) = (version.seq, version.value.len(), until(version.expires));

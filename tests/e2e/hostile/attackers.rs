@@ -64,7 +64,7 @@ pub(crate) fn find_node(number: u64) -> Bytes {
 }
 
 /// The answer of an honest node without contacts and records.
-pub(crate) fn fair_answer(asked: &Bytes) -> Bytes {
+pub(crate) fn honest_answer(asked: &Bytes) -> Bytes {
     let (closer, unix) = (Vec::new(), now());
     let answer: Response<QuicAddress> = match codec().decode_request(unix, asked.clone()) {
         Ok(incoming) => match incoming.request {
@@ -100,11 +100,11 @@ pub(crate) fn fair_answer(asked: &Bytes) -> Bytes {
 }
 
 /// Answers all requests to a transport until it is closed.
-pub(crate) fn answer_fairly(node: &Arc<QuicTransport>) -> tokio::task::JoinHandle<()> {
+pub(crate) fn answer_honestly(node: &Arc<QuicTransport>) -> tokio::task::JoinHandle<()> {
     let serving = node.clone();
     tokio::spawn(async move {
         while let Some(inbound) = serving.accept().await {
-            inbound.reply.send(fair_answer(&inbound.frame)).await;
+            inbound.reply.send(honest_answer(&inbound.frame)).await;
         }
     })
 }

@@ -8,8 +8,8 @@ use kad_core::{Contact, NodeId, Request, Response};
 use kad_net::Transport as _;
 use kad_net::quic::{QuicAddress, QuicError, QuicTransport};
 
-use super::Trial;
-use super::attackers::{Clients, answer_fairly, answer_to, find_node, frame, member, ping, target};
+use super::Measurement;
+use super::attackers::{Clients, answer_honestly, answer_to, find_node, frame, member, ping, target};
 use super::nodes::{eventually, soon};
 
 /// Sends requests at once. Returns how many were answered, and how many were refused as Busy.
@@ -31,16 +31,16 @@ async fn flood(attacker: &QuicTransport, to: &Contact<QuicAddress>, questions: u
 }
 
 /// Limit on a handshake beside two thousand others.
-const NEWCOMER_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 #[tokio::test]
 async fn ten_thousand_requests_at_once_from_one_peer() {
-    let mut trial = Trial::begin().await;
-    let (attacker, to) = (member(1), target(&trial.daemon));
+    let mut measurement = Measurement::begin().await;
+    let (attacker, to) = (member(1), target(&measurement.daemon));
     flood(&attacker, &to, 1_000).await;
-    trial.measure().await;
+    measurement.measure().await;
 
-    while !trial.has_seen_enough() {
+    while !measurement.has_enough_samples() {
         let started = Instant::now();
         let (answered, refused) = flood(&attacker, &to, 10_000).await;
         println!(
@@ -49,17 +49,17 @@ async fn ten_thousand_requests_at_once_from_one_peer() {
         );
         assert!(answered > 0);
     }
-    trial.judge("requests").await;
+    measurement.verify("requests").await;
 }
 
 #[tokio::test]
 async fn a_hundred_peers_with_all_the_requests_they_may_have() {
-    let mut trial = Trial::begin().await;
+    let mut measurement = Measurement::begin().await;
     let (clients, to) = (
         Clients::new(quinn::TransportConfig::default()),
-        target(&trial.daemon),
+        target(&measurement.daemon),
     );
-    trial.measure().await;
+    measurement.measure().await;
 
     let ask = |connection: quinn::Connection, number| async move {
         let (mut send, mut recv) = connection.open_bi().await?;
@@ -79,7 +79,7 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
                 .count()
         }
     };
-    while !trial.has_seen_enough() {
+    while !measurement.has_enough_samples() {
         let answered: Vec<usize> = soon(
             futures::stream::iter((0..100).map(peer))
                 .buffer_unordered(20)
@@ -91,19 +91,19 @@ async fn a_hundred_peers_with_all_the_requests_they_may_have() {
         assert!(answered > 0);
     }
     // The honest peer has its share. After a pause of the machine, it may exceed it.
-    trial.judge_with("requests of many", 5).await;
+    measurement.verify_allowing_busy("requests of many", 5).await;
 }
 
 #[tokio::test]
 async fn two_thousand_connections_of_as_many_identities() {
     const IDENTITIES: u64 = 2_000;
     /// The size of the pool, and as many connections that are closing.
-    const MOST_OPEN: usize = 2 * 128;
-    const LOOKS_BETWEEN_WORDS: usize = 50;
-    let mut trial = Trial::begin().await;
+    const OPEN_LIMIT: usize = 2 * 128;
+    const POLLS_PER_PACKET: usize = 50;
+    let mut measurement = Measurement::begin().await;
     let (clients, to) = (
         Clients::new(quinn::TransportConfig::default()),
-        target(&trial.daemon),
+        target(&measurement.daemon),
     );
     let warm: Vec<_> = (0..200).map(|n| clients.connect(10_000 + n, &to)).collect();
     soon(
@@ -112,13 +112,13 @@ async fn two_thousand_connections_of_as_many_identities() {
             .collect::<Vec<_>>(),
     )
     .await;
-    trial.measure().await;
+    measurement.measure().await;
 
     let started = Instant::now();
     let all = (0..IDENTITIES).map(|n| clients.connect(20_000 + n, &to));
     let all: Vec<_> = soon(
         futures::stream::iter(all.map(|c| async {
-            tokio::time::timeout(NEWCOMER_PATIENCE, c)
+            tokio::time::timeout(HANDSHAKE_TIMEOUT, c)
                 .await
                 .unwrap_or(Err(quinn::ConnectionError::TimedOut))
         }))
@@ -131,13 +131,13 @@ async fn two_thousand_connections_of_as_many_identities() {
     println!("{opened} of {IDENTITIES} handshakes in {:?}", started.elapsed());
     assert!(opened >= 500, "only {opened} connections were opened");
     let asked = [&[1], &ping()[..]].concat();
-    let mut looks = 0;
+    let mut polls = 0;
     eventually("the rest is closed", || {
         open.retain(|connection| connection.close_reason().is_none());
         // A closing packet may be lost. Another packet of the client causes a new one, but not at every check.
-        looks += 1;
-        let silent = if looks % LOOKS_BETWEEN_WORDS == 0 {
-            MOST_OPEN
+        polls += 1;
+        let silent = if polls % POLLS_PER_PACKET == 0 {
+            OPEN_LIMIT
         } else {
             open.len()
         };
@@ -146,7 +146,7 @@ async fn two_thousand_connections_of_as_many_identities() {
                 let _ = send.write_all(&asked).now_or_never();
             }
         }
-        open.len() <= MOST_OPEN
+        open.len() <= OPEN_LIMIT
     })
     .await;
     // New connections are accepted now; the first handshake may still collide with the flood.
@@ -154,7 +154,7 @@ async fn two_thousand_connections_of_as_many_identities() {
     for newcomer in 2..5 {
         let asking = member(newcomer);
         let started = Instant::now();
-        let answer = tokio::time::timeout(NEWCOMER_PATIENCE, asking.request(&to, ping())).await;
+        let answer = tokio::time::timeout(HANDSHAKE_TIMEOUT, asking.request(&to, ping())).await;
         answers.push((answer.map(|a| a.map(|a| a.frame.len())), started.elapsed()));
         if matches!(answers.last(), Some((Ok(Ok(_)), _))) {
             break;
@@ -165,7 +165,7 @@ async fn two_thousand_connections_of_as_many_identities() {
         matches!(answers.last(), Some((Ok(Ok(_)), _))),
         "none of three newcomers was let in: {answers:?}"
     );
-    trial.judge("connections").await;
+    measurement.verify("connections").await;
 }
 
 /// The contacts of the daemon near an id.
@@ -182,13 +182,13 @@ async fn knows(stranger: &QuicTransport, daemon: &Contact<QuicAddress>, id: Node
 
 #[tokio::test]
 async fn a_thousand_identities_do_not_displace_live_contacts() {
-    let mut trial = Trial::begin().await;
-    let (to, friend, stranger) = (target(&trial.daemon), Arc::new(member(3)), member(4));
+    let mut measurement = Measurement::begin().await;
+    let (to, friend, stranger) = (target(&measurement.daemon), Arc::new(member(3)), member(4));
     let id = friend.local().id;
-    answer_fairly(&friend);
+    answer_honestly(&friend);
     soon(friend.request(&to, ping())).await.unwrap();
     soon(async { while !knows(&stranger, &to, id).await {} }).await;
-    trial.measure().await;
+    measurement.measure().await;
 
     let clients = Clients::new(quinn::TransportConfig::default());
     let ask = |number: u64| {
@@ -208,5 +208,5 @@ async fn a_thousand_identities_do_not_displace_live_contacts() {
         answers.iter().flatten().count()
     );
     assert!(knows(&stranger, &to, id).await);
-    trial.judge("identities").await;
+    measurement.verify("identities").await;
 }

@@ -166,13 +166,13 @@ async fn nodes_of_other_networks_and_false_identities_fail_the_handshake() {
         }
     );
 
-    for nobody in [
+    for unknown in [
         Plain::new(None, &format!("nkad/3/{}", daemon.network)),
         Plain::new(Some(&key(3)), "h3"),
     ] {
         let address = kad_net::WireAddress::sockets(&to.address)[0];
         // In TLS 1.3, the client completes the handshake before the server can refuse it.
-        if let Ok(connection) = soon(nobody.0.connect(address, "nkad").unwrap()).await {
+        if let Ok(connection) = soon(unknown.0.connect(address, "nkad").unwrap()).await {
             soon(connection.closed()).await;
         }
     }

@@ -12,7 +12,7 @@ use kad_net::quic::{QuicAddress, QuicError};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
-use super::attackers::{answer_fairly, find_node, member, ping};
+use super::attackers::{answer_honestly, find_node, member, ping};
 
 /// A 99th percentile up to this always passes: half of the 2 s after which a contact counts as down. The test shares the
 /// machine with others, so a multiple of the latency at rest would measure the scheduler. The daemon is not optimised
@@ -156,18 +156,18 @@ async fn ask_steadily(
     took: mpsc::Sender<Result<Duration, QuicError>>,
 ) {
     let node = Arc::new(member(0));
-    let answering = answer_fairly(&node);
+    let answering = answer_honestly(&node);
     let mut pace = tokio::time::interval(PACE);
     pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let under_way = Arc::new(AtomicUsize::new(0));
+    let in_flight = Arc::new(AtomicUsize::new(0));
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         pace.tick().await;
         number += 1;
         let (node, to, took) = (node.clone(), to.clone(), took.clone());
-        let under_way = under_way.clone();
+        let in_flight = in_flight.clone();
         tokio::spawn(async move {
-            let before = under_way.fetch_add(1, Ordering::Relaxed);
+            let before = in_flight.fetch_add(1, Ordering::Relaxed);
             let (started, frame) = (
                 Instant::now(),
                 if number % 2 == 0 {
@@ -177,7 +177,7 @@ async fn ask_steadily(
                 },
             );
             let answer = node.request(&to, frame).await;
-            under_way.fetch_sub(1, Ordering::Relaxed);
+            in_flight.fetch_sub(1, Ordering::Relaxed);
             if before < SHARE || !matches!(answer, Err(QuicError::Busy)) {
                 // The test may have ended.
                 let _ = took.send(answer.map(|_| started.elapsed())).await;

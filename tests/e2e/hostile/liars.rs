@@ -13,7 +13,7 @@ use kad_net::quic::{QuicAddress, QuicTransport};
 use kad_net::{Reply as _, Transport as _, WireAddress as _};
 use kad_node::{Node, NodeError};
 
-use super::attackers::{LOOPBACK, answer_to, codec, fair_answer, frame, key, member, now, rules};
+use super::attackers::{LOOPBACK, answer_to, codec, frame, honest_answer, key, member, now, rules};
 use super::nodes::soon;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -78,7 +78,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
         ("half an answer", record(value(TRUTH)).slice(..20)),
         (
             "an answer to another question",
-            fair_answer(&frame(&Request::Ping)),
+            honest_answer(&frame(&Request::Ping)),
         ),
         (
             "an answer to a STORE",
@@ -118,7 +118,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
         ),
         (
             "a record that has expired",
-            once_right(version(OWNER, LIE, ago, &rules()), ago),
+            outdated_answer(version(OWNER, LIE, ago, &rules()), ago),
         ),
         (
             "the same record many times",
@@ -131,7 +131,7 @@ fn lies() -> Vec<(&'static str, Bytes)> {
 }
 
 /// An outdated answer.
-fn once_right(record: Record, then: UnixTime) -> Bytes {
+fn outdated_answer(record: Record, then: UnixTime) -> Bytes {
     let found = vec![Found::Record(record)];
     let answer: Response<QuicAddress> = Response::Values {
         found,
@@ -150,7 +150,7 @@ fn liar(number: u64, lie: Bytes) -> Arc<QuicTransport> {
             let asked = codec().decode_request(now(), inbound.frame.clone());
             let answer = match asked.map(|asked| asked.request) {
                 Ok(Request::FindValue(_)) => lie.clone(),
-                _ => fair_answer(&inbound.frame),
+                _ => honest_answer(&inbound.frame),
             };
             inbound.reply.send(answer).await;
         }
@@ -158,23 +158,23 @@ fn liar(number: u64, lie: Bytes) -> Arc<QuicTransport> {
     liar
 }
 
-fn door(at: &Contact<QuicAddress>) -> SocketAddr {
+fn entry_point(at: &Contact<QuicAddress>) -> SocketAddr {
     at.address.sockets()[0]
 }
 
 /// A node with these contacts.
-async fn node(doors: &[SocketAddr]) -> Node {
-    let builder = doors
+async fn node(entry_points: &[SocketAddr]) -> Node {
+    let builder = entry_points
         .iter()
-        .fold(Node::builder().listen(LOOPBACK), |builder, door| {
-            builder.bootstrap(*door)
+        .fold(Node::builder().listen(LOOPBACK), |builder, entry_point| {
+            builder.bootstrap(*entry_point)
         });
     let node = builder.spawn().await.unwrap();
-    if !doors.is_empty() {
+    if !entry_points.is_empty() {
         soon(node.joined()).await.unwrap();
         // Joining ends with the first answer; wait for all.
         soon(async {
-            while node.contacts().await.unwrap().len() < doors.len() {
+            while node.contacts().await.unwrap().len() < entry_points.len() {
                 tokio::task::yield_now().await;
             }
         })
@@ -206,7 +206,7 @@ async fn holder() -> Node {
 async fn invalid_answers_are_never_forwarded_and_are_counted() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(100 + number, lie);
-        let node = node(&[door(&liar.local())]).await;
+        let node = node(&[entry_point(&liar.local())]).await;
         let before = node.stats().await.unwrap().core;
         match soon(node.get(value(TRUTH).key())).await {
             Ok(None) | Err(NodeError::Query(_)) => {}
@@ -222,7 +222,7 @@ async fn invalid_answers_are_never_forwarded_and_are_counted() {
 async fn invalid_answers_about_a_mutable_record_are_never_forwarded() {
     for (number, (name, lie)) in (0..).zip(lies()) {
         let liar = liar(200 + number, lie);
-        let node = node(&[door(&liar.local())]).await;
+        let node = node(&[entry_point(&liar.local())]).await;
         let before = node.stats().await.unwrap().core;
         match soon(node.get_mutable(&key(OWNER).public(), SALT)).await {
             Ok(None) | Err(NodeError::Query(_)) => {}
@@ -239,9 +239,9 @@ async fn lookups_succeed_despite_malicious_nodes() {
     let holder = holder().await;
     for (number, (name, lie)) in (0..).step_by(3).zip(lies()) {
         let liars = [0, 1, 2].map(|more| liar(300 + number + more, lie.clone()));
-        let mut doors = liars.each_ref().map(|liar| door(&liar.local())).to_vec();
-        doors.push(door(holder.local()));
-        let node = node(&doors).await;
+        let mut entry_points = liars.each_ref().map(|liar| entry_point(&liar.local())).to_vec();
+        entry_points.push(entry_point(holder.local()));
+        let node = node(&entry_points).await;
         let found = soon(node.get(value(TRUTH).key())).await.unwrap();
         assert_eq!(found.expect(name).bytes, TRUTH, "{name}");
         let found = soon(node.get_mutable(&key(OWNER).public(), SALT)).await.unwrap();
@@ -253,9 +253,9 @@ async fn lookups_succeed_despite_malicious_nodes() {
 #[tokio::test]
 async fn contacts_with_another_identity_are_counted_and_removed() {
     let address = Arc::new(member(400)).local().address;
-    let nobody = |n| Contact::new(NodeId::from_limbs([n, n, n, n]), address.clone());
-    let liar = liar(401, values(Vec::new(), (1..=20).map(nobody).collect()));
-    let node = node(&[door(&liar.local())]).await;
+    let unknown = |n| Contact::new(NodeId::from_limbs([n, n, n, n]), address.clone());
+    let liar = liar(401, values(Vec::new(), (1..=20).map(unknown).collect()));
+    let node = node(&[entry_point(&liar.local())]).await;
     assert!(soon(node.get(value(TRUTH).key())).await.unwrap().is_none());
     let core = node.stats().await.unwrap().core;
     assert!(core.failures >= 1, "{core:?}");

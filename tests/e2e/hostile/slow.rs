@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 
-use super::Trial;
+use super::Measurement;
 use super::attackers::{Clients, ping, reset_code, target};
 use super::nodes::soon;
 
@@ -16,12 +16,12 @@ const TOO_SLOW: u64 = 4;
 
 #[tokio::test]
 async fn silent_and_slow_streams_are_closed() {
-    let mut trial = Trial::begin().await;
+    let mut measurement = Measurement::begin().await;
     let (clients, to) = (
         Clients::new(quinn::TransportConfig::default()),
-        target(&trial.daemon),
+        target(&measurement.daemon),
     );
-    trial.measure().await;
+    measurement.measure().await;
 
     let started = Instant::now();
     let mut peers = Vec::new();
@@ -31,18 +31,18 @@ async fn silent_and_slow_streams_are_closed() {
         for stream in 0..STREAMS {
             let (mut send, mut recv) = soon(connection.open_bi()).await.unwrap();
             send.write_all(&[1]).await.unwrap();
-            let drips = stream % 2 == 0;
+            let is_slow = stream % 2 == 0;
             streams.push(tokio::spawn(async move {
-                let drip = async {
+                let trickle = async {
                     let mut second = tokio::time::interval(Duration::from_secs(1));
-                    while drips && send.write_all(&[0]).await.is_ok() {
+                    while is_slow && send.write_all(&[0]).await.is_ok() {
                         second.tick().await;
                     }
                     std::future::pending::<()>().await;
                 };
                 tokio::select! {
                     code = reset_code(&mut recv) => code,
-                    () = drip => unreachable!("it sends single bytes until it is refused"),
+                    () = trickle => unreachable!("it sends single bytes until it is refused"),
                 }
             }));
         }
@@ -65,17 +65,17 @@ async fn silent_and_slow_streams_are_closed() {
         20 * STREAMS,
         started.elapsed()
     );
-    trial.judge("slow streams").await;
+    measurement.verify("slow streams").await;
 }
 
 #[tokio::test]
 async fn peers_that_do_not_read_their_answers_delay_no_other() {
-    let mut trial = Trial::begin().await;
+    let mut measurement = Measurement::begin().await;
     // The daemon cannot send them a single byte.
-    let mut deaf = quinn::TransportConfig::default();
-    deaf.stream_receive_window(0_u32.into());
-    let (clients, to) = (Clients::new(deaf), target(&trial.daemon));
-    trial.measure().await;
+    let mut zero_window = quinn::TransportConfig::default();
+    zero_window.stream_receive_window(0_u32.into());
+    let (clients, to) = (Clients::new(zero_window), target(&measurement.daemon));
+    measurement.measure().await;
 
     let questions = [&[1], &ping()[..]].concat();
     let nonsense = [1, 0, 0, 0];
@@ -103,5 +103,5 @@ async fn peers_that_do_not_read_their_answers_delay_no_other() {
     assert!(ends.iter().all(Result::is_ok), "an empty answer");
     println!("{held} unread answers were abandoned");
     // While all of these wait, an honest request sometimes arrives when the limit is just reached.
-    trial.judge_with("unread answers", 1).await;
+    measurement.verify_allowing_busy("unread answers", 1).await;
 }

@@ -17,12 +17,12 @@ use crate::process::Daemon;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// A version of a mutable record.
-fn version(owner: &Keypair, seq: u64, issued: UnixTime, life: Duration, rules: &Rules) -> Record {
+fn version(owner: &Keypair, seq: u64, issued: UnixTime, lifetime: Duration, rules: &Rules) -> Record {
     let version = MutableVersion {
         salt: b"salt",
         seq,
         issued,
-        expiry: issued + life,
+        expiry: issued + lifetime,
         value: Some(b"value"),
     };
     Record::mutable(owner, &version, rules, issued).unwrap()
@@ -76,7 +76,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         max_lifetime: 30 * DAY,
         ..Parameters::default()
     };
-    let patient = Rules::new(super::attackers::network(), &longer);
+    let lenient = Rules::new(super::attackers::network(), &longer);
     let (now, rules) = (now(), rules());
     let ago = UnixTime::from_secs(now.as_secs() - 2 * DAY.as_secs());
     let cases = [
@@ -97,7 +97,7 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
         ),
         (
             "too long a lifetime",
-            version(&key(14), 1, now, 8 * DAY, &patient),
+            version(&key(14), 1, now, 8 * DAY, &lenient),
             RecordError::BadLifetime,
         ),
     ];
@@ -132,13 +132,13 @@ async fn invalid_records_are_refused_with_a_reason_and_never_served() {
     );
     let asked = store(vec![entry(good.clone()), entry(bad.clone()), entry(good.clone())]);
     let sent = damaged(&frame(&asked), &bad, 1);
-    let said = verdicts(&attacker, &to, sent, &asked).await;
-    assert_eq!(said.len(), 3);
+    let results = verdicts(&attacker, &to, sent, &asked).await;
+    assert_eq!(results.len(), 3);
     assert_eq!(
-        (said[0], said[1]),
+        (results[0], results[1]),
         (Verdict::Stored, refused(RecordError::BadSignature))
     );
-    assert!(said[2].is_acknowledgement(), "{said:?}");
+    assert!(results[2].is_acknowledgement(), "{results:?}");
     keys.push(bad.key());
 
     for key in keys {
@@ -221,9 +221,9 @@ async fn too_frequent_versions_are_refused_with_a_reason_and_counted() {
     let (attacker, to, owner) = (member(1), target(&daemon), key(41));
     let entries = (1..=40).map(|seq| entry(version(&owner, seq, now(), DAY, &rules())));
     let asked = store(entries.collect());
-    let said = verdicts(&attacker, &to, frame(&asked), &asked).await;
-    assert_eq!(said[..16], [Verdict::Stored; 16]);
-    assert_eq!(said[16..], [Verdict::RateLimited; 24]);
+    let results = verdicts(&attacker, &to, frame(&asked), &asked).await;
+    assert_eq!(results[..16], [Verdict::Stored; 16]);
+    assert_eq!(results[16..], [Verdict::RateLimited; 24]);
     assert_eq!(
         held(
             &attacker,

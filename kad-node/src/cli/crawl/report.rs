@@ -14,11 +14,11 @@ use crate::cli::reply::table;
 const SHOWN_GROUPS: usize = 5;
 
 /// Width of the longest bar of the histogram, in characters.
-const BAR: usize = 40;
+const BAR_WIDTH: usize = 40;
 
 const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
 
-pub(super) fn json(crawl: &Crawl) -> Value {
+pub(super) fn report_json(crawl: &Crawl) -> Value {
     let mut latency = json!({ "nodes": crawl.latency.nodes() });
     for (name, share) in QUANTILES {
         latency[name] = json!(crawl.latency.quantile(share).map(millis));
@@ -63,7 +63,7 @@ pub(super) fn json(crawl: &Crawl) -> Value {
     })
 }
 
-pub(super) fn text(crawl: &Crawl) -> String {
+pub(super) fn report_text(crawl: &Crawl) -> String {
     let mut parts = vec![summary(crawl)];
     if crawl.latency.nodes() > 0 {
         parts.push(latency(crawl));
@@ -72,7 +72,7 @@ pub(super) fn text(crawl: &Crawl) -> String {
         parts.push(buckets(crawl));
     }
     parts.extend(groups(crawl));
-    parts.extend(reservations(crawl));
+    parts.extend(caveats(crawl));
     parts.join("\n\n")
 }
 
@@ -103,9 +103,9 @@ fn latency(crawl: &Crawl) -> String {
         let _ = write!(text, "   {name} {:.1} ms", time.as_secs_f64() * 1e3);
     }
     let histogram = crawl.latency.histogram();
-    let most = histogram.iter().map(|(_, nodes)| *nodes).fold(1, usize::max);
+    let largest = histogram.iter().map(|(_, nodes)| *nodes).fold(1, usize::max);
     for (bound, nodes) in histogram {
-        let bar = "#".repeat((nodes * BAR).div_ceil(most));
+        let bar = "#".repeat((nodes * BAR_WIDTH).div_ceil(largest));
         let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", short(bound));
     }
     text
@@ -145,7 +145,7 @@ fn groups(crawl: &Crawl) -> Option<String> {
 }
 
 /// Why the results may not cover the whole network.
-fn reservations(crawl: &Crawl) -> Vec<String> {
+fn caveats(crawl: &Crawl) -> Vec<String> {
     let mut all = Vec::new();
     if crawl.stopped {
         all.push("stopped early: these are the results so far".to_owned());

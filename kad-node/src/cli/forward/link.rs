@@ -5,59 +5,59 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
 #[derive(Debug)]
-pub(super) struct Link<C> {
-    held: Mutex<Held<C>>,
+pub(super) struct SharedConnection<C> {
+    state: Mutex<State<C>>,
     /// Failed attempts. If this increases while a task waits for the lock, the task shares that failure.
     failures: AtomicU64,
 }
 
 #[derive(Debug)]
-struct Held<C> {
+struct State<C> {
     connection: C,
     /// Number of connections before this one.
-    number: u64,
+    generation: u64,
     /// The error of the last failed attempt.
-    why: String,
+    last_error: String,
 }
 
-impl<C: Clone> Link<C> {
+impl<C: Clone> SharedConnection<C> {
     pub(super) fn new(connection: C) -> Self {
         Self {
-            held: Mutex::new(Held {
+            state: Mutex::new(State {
                 connection,
-                number: 0,
-                why: String::new(),
+                generation: 0,
+                last_error: String::new(),
             }),
             failures: AtomicU64::default(),
         }
     }
 
-    /// The connection and its number. If `ended` returns a reason, `again` makes a new one. Only one task tries at a
+    /// The connection and its generation. If `ended` returns a reason, `reconnect` makes a new one. Only one task tries at a
     /// time, and its error is returned to all tasks that waited for it, so that none waits for more than one attempt.
-    pub(super) async fn get<E, Again>(
+    pub(super) async fn get<E, Reconnect>(
         &self,
         ended: impl FnOnce(&C, u64) -> Option<E>,
-        again: impl FnOnce(E) -> Again,
+        reconnect: impl FnOnce(E) -> Reconnect,
     ) -> Result<(C, u64), String>
     where
-        Again: Future<Output = Result<C, String>>,
+        Reconnect: Future<Output = Result<C, String>>,
     {
         let failures = self.failures.load(Ordering::Acquire);
-        let mut held = self.held.lock().await;
-        if let Some(end) = ended(&held.connection, held.number) {
+        let mut state = self.state.lock().await;
+        if let Some(end) = ended(&state.connection, state.generation) {
             if self.failures.load(Ordering::Acquire) != failures {
-                return Err(held.why.clone());
+                return Err(state.last_error.clone());
             }
-            match again(end).await {
-                Ok(connection) => (held.connection, held.number) = (connection, held.number + 1),
-                Err(why) => {
-                    held.why.clone_from(&why);
+            match reconnect(end).await {
+                Ok(connection) => (state.connection, state.generation) = (connection, state.generation + 1),
+                Err(error) => {
+                    state.last_error.clone_from(&error);
                     self.failures.fetch_add(1, Ordering::Release);
-                    return Err(why);
+                    return Err(error);
                 }
             }
         }
-        Ok((held.connection.clone(), held.number))
+        Ok((state.connection.clone(), state.generation))
     }
 }
 
@@ -75,20 +75,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tasks_that_wait_for_an_attempt_share_its_error() {
-        let (link, attempts) = (Link::new(0), Cell::new(0));
+        let (link, attempts) = (SharedConnection::new(0), Cell::new(0));
         let attempt = async |()| {
             attempts.set(attempts.get() + 1);
             sleep(LONG).await;
             Err(format!("attempt {}", attempts.get()))
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let outcomes = join_all((0..64).map(|_| link.get(|_, _| Some(()), attempt))).await;
         assert!(
             outcomes
                 .iter()
                 .all(|outcome| *outcome == Err("attempt 1".to_owned()))
         );
-        assert_eq!((attempts.get(), began.elapsed()), (1, LONG));
+        assert_eq!((attempts.get(), started_at.elapsed()), (1, LONG));
         // A later task tries again.
         assert_eq!(
             link.get(|_, _| Some(()), attempt).await,
@@ -98,15 +98,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tasks_that_wait_for_an_attempt_share_its_connection() {
-        let link = Link::new(0);
+        let link = SharedConnection::new(0);
         let attempt = async |()| {
             sleep(LONG).await;
             Ok(1)
         };
-        let began = Instant::now();
+        let started_at = Instant::now();
         let outcomes =
-            join_all((0..64).map(|_| link.get(|held, _| (*held == 0).then_some(()), attempt))).await;
+            join_all((0..64).map(|_| link.get(|state, _| (*state == 0).then_some(()), attempt))).await;
         assert!(outcomes.iter().all(|outcome| *outcome == Ok((1, 1))));
-        assert_eq!(began.elapsed(), LONG);
+        assert_eq!(started_at.elapsed(), LONG);
     }
 }

@@ -17,14 +17,14 @@ use super::spec::{MAX_TARGET, Target};
 use crate::cli::untrusted::Untrusted;
 
 /// Limit on the time to read a request or to write an answer.
-pub(super) const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limit on the time to connect to the target.
-pub(super) const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Limit on the time until the answer: both limits of the peer, and five seconds for the network.
-const ANSWER_WITHIN: Duration = Duration::from_secs(25);
-const _: () = assert!(ANSWER_WITHIN.as_secs() > REQUEST_WITHIN.as_secs() + CONNECT_WITHIN.as_secs());
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
+const _: () = assert!(RESPONSE_TIMEOUT.as_secs() > REQUEST_TIMEOUT.as_secs() + CONNECT_TIMEOUT.as_secs());
 
 const CONNECTED: u8 = 0;
 const REFUSED: u8 = 1;
@@ -36,8 +36,8 @@ pub(crate) fn protocol() -> Protocol {
 /// Requests a target. The inner error is the reason of the peer.
 ///
 /// # Errors
-/// If the stream fails, or there is no valid answer within `ANSWER_WITHIN`.
-pub(crate) async fn ask(
+/// If the stream fails, or there is no valid answer within `RESPONSE_TIMEOUT`.
+pub(crate) async fn send(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     target: &Target,
 ) -> io::Result<Result<(), String>> {
@@ -46,16 +46,16 @@ pub(crate) async fn ask(
         let length = u8::try_from(target.len()).map_err(io::Error::other)?;
         stream.write_all(&[&[length], target.as_bytes()].concat()).await?;
         stream.flush().await?;
-        read_answer(stream).await
+        read_response(stream).await
     };
-    timeout(ANSWER_WITHIN, exchange).await.map_err(|_| {
-        let message = format!("the peer did not answer within {} s", ANSWER_WITHIN.as_secs());
+    timeout(RESPONSE_TIMEOUT, exchange).await.map_err(|_| {
+        let message = format!("the peer did not answer within {} s", RESPONSE_TIMEOUT.as_secs());
         io::Error::new(io::ErrorKind::TimedOut, message)
     })?
 }
 
 /// Reads an answer. The inner error is the reason of the peer.
-pub(crate) async fn read_answer(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<(), String>> {
+pub(crate) async fn read_response(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Result<(), String>> {
     match stream.read_u8().await? {
         CONNECTED => Ok(Ok(())),
         REFUSED => Ok(Err(read_text(stream).await?)),
@@ -72,24 +72,24 @@ pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Re
 }
 
 /// Sends an answer, with the reason if the stream is not connected.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     stream: &mut (impl AsyncWrite + Unpin),
     connected: Result<(), &str>,
 ) -> io::Result<()> {
     let mut answer = vec![CONNECTED];
-    if let Err(why) = connected {
+    if let Err(reason) = connected {
         // A reason with a long host name is cut between two characters.
-        let end = why.floor_char_boundary(MAX_TARGET);
+        let end = reason.floor_char_boundary(MAX_TARGET);
         answer = vec![REFUSED, u8::try_from(end).unwrap_or_default()];
-        answer.extend(&why.as_bytes()[..end]);
+        answer.extend(&reason.as_bytes()[..end]);
     }
     stream.write_all(&answer).await?;
     stream.flush().await
 }
 
 /// Sends a negative answer, and ends the stream.
-pub(crate) async fn refuse(stream: &mut (impl AsyncWrite + Unpin), why: &str) -> io::Result<()> {
-    answer(stream, Err(why)).await?;
+pub(crate) async fn refuse(stream: &mut (impl AsyncWrite + Unpin), reason: &str) -> io::Result<()> {
+    respond(stream, Err(reason)).await?;
     stream.shutdown().await
 }
 
@@ -113,10 +113,10 @@ mod tests {
             let target: Target = "db.internal:5432".parse().unwrap();
             let serving = async {
                 let asked = read(&mut far).await.unwrap().unwrap();
-                answer(&mut far, outcome).await.unwrap();
+                respond(&mut far, outcome).await.unwrap();
                 asked
             };
-            let (asked, answered) = tokio::join!(serving, ask(&mut near, &target));
+            let (asked, answered) = tokio::join!(serving, send(&mut near, &target));
             assert_eq!(asked, target);
             assert_eq!(answered.unwrap(), outcome.map_err(ToOwned::to_owned));
         }
@@ -126,7 +126,9 @@ mod tests {
     async fn a_request_without_an_answer_times_out() {
         let (mut near, _far) = tokio::io::duplex(1024);
         let target = "22".parse().unwrap();
-        let asked = timeout(2 * ANSWER_WITHIN, ask(&mut near, &target)).await.unwrap();
+        let asked = timeout(2 * RESPONSE_TIMEOUT, send(&mut near, &target))
+            .await
+            .unwrap();
         assert_eq!(asked.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
@@ -134,7 +136,7 @@ mod tests {
     async fn reasons_are_shortened_and_escaped() {
         let (mut near, mut far) = tokio::io::duplex(1024);
         let long = "ü".repeat(300);
-        answer(&mut far, Err(&long)).await.unwrap();
+        respond(&mut far, Err(&long)).await.unwrap();
         near.read_u8().await.unwrap();
         assert_eq!(read_text(&mut near).await.unwrap(), "ü".repeat(127));
         far.write_all(b"\x06\x1b[2Jhi").await.unwrap();

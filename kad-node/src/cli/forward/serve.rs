@@ -10,18 +10,18 @@ use kad_node::Node;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::request::{self, CONNECT_WITHIN, REQUEST_WITHIN};
-use super::spec::{Admitted, Target};
-use crate::cli::config::{ConfigFile, given_or};
+use super::request::{self, CONNECT_TIMEOUT, REQUEST_TIMEOUT};
+use super::spec::{AllowedPeer, Target};
+use crate::cli::config::{Settings, given_or};
 use crate::cli::invitation::Invitation;
-use crate::cli::pipe::{Local, splice};
+use crate::cli::pipe::{LocalSocket, splice};
 use crate::cli::reply::Failure;
 
 /// TCP connections of all peers at a time. Further ones are refused.
 const MAX_SERVED: usize = 256;
 
 /// Streams of all peers whose request is read or answered. Each takes a task and up to 255 bytes.
-const MAX_ASKING: usize = 1024;
+const MAX_PENDING_REQUESTS: usize = 1024;
 
 /// The same for peers that are not admitted. Further streams are closed without a reason.
 const MAX_REFUSED: usize = 64;
@@ -32,7 +32,7 @@ const LOGGED_REFUSALS: u64 = 100;
 /// Ports that peers may use, and the peers that are admitted.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Forwarding")]
-pub(crate) struct ForwardArgs {
+pub(crate) struct ForwardPolicy {
     /// Allow peers to forward TCP connections to this port, here or at another host; repeat the flag for more than one
     /// [default: those of the config file]
     #[arg(long, value_name = "[HOST:]PORT")]
@@ -40,19 +40,19 @@ pub(crate) struct ForwardArgs {
     /// Admit the peer with this id, or any node of the network with 'anyone'; repeat the flag for more than one
     /// [default: those of the config file]
     #[arg(long, value_name = "ID|anyone")]
-    from: Vec<Admitted>,
+    from: Vec<AllowedPeer>,
 }
 
-impl ForwardArgs {
+impl ForwardPolicy {
     pub(crate) fn is_given(&self) -> bool {
         !self.allow_forward.is_empty() || !self.from.is_empty()
     }
 
     /// Takes the lists that no flag gives from the config file.
-    pub(crate) fn or(&self, file: &ConfigFile) -> Self {
+    pub(crate) fn or(&self, settings: &Settings) -> Self {
         Self {
-            allow_forward: given_or(&self.allow_forward, &file.allow_forward),
-            from: given_or(&self.from, &file.from),
+            allow_forward: given_or(&self.allow_forward, &settings.allow_forward),
+            from: given_or(&self.from, &settings.from),
         }
     }
 
@@ -62,19 +62,19 @@ impl ForwardArgs {
             return Ok(None);
         }
         let invitation = Invitation::new(node)?;
-        self.from.extend(invitation.invited().map(Admitted::Peer));
+        self.from.extend(invitation.invited().map(AllowedPeer::Peer));
         Ok(Some(invitation))
     }
 
     pub(crate) fn admits(&self, peer: NodeId) -> bool {
-        self.from.contains(&Admitted::Anyone) || self.from.contains(&Admitted::Peer(peer))
+        self.from.contains(&AllowedPeer::Anyone) || self.from.contains(&AllowedPeer::Peer(peer))
     }
 
     /// The local message about a peer that is not admitted.
     pub(crate) fn refusal_warning(&self, peer: NodeId) -> String {
         // Ids and public keys both have 64 hexadecimal digits, and 'kad-node key show' prints both.
         for admitted in &self.from {
-            if let Admitted::Peer(key) = admitted
+            if let AllowedPeer::Peer(key) = admitted
                 && NodeId::from_public_key(&PublicKey::from_bytes(key.to_bytes())) == peer
             {
                 return format!("{peer} was refused: --from names its public key {key}; give its id, {peer}");
@@ -104,7 +104,7 @@ impl ForwardArgs {
         }
         for target in &self.allow_forward {
             let peers = self.from.len();
-            if self.from.contains(&Admitted::Anyone) {
+            if self.from.contains(&AllowedPeer::Anyone) {
                 tracing::warn!(%target, "any node of the network may connect to this port");
             } else {
                 tracing::info!(%target, peers, "peers may connect to this port");
@@ -113,7 +113,7 @@ impl ForwardArgs {
         let listener = node.listen(request::protocol())?;
         let server = Server {
             policy: self,
-            requests: FairSemaphore::new(MAX_ASKING),
+            requests: FairSemaphore::new(MAX_PENDING_REQUESTS),
             refused_requests: FairSemaphore::new(MAX_REFUSED),
             connections: FairSemaphore::new(MAX_SERVED),
         };
@@ -128,7 +128,7 @@ pub(crate) fn refusal_reason(peer: NodeId) -> String {
 }
 
 struct Server {
-    policy: ForwardArgs,
+    policy: ForwardPolicy,
     requests: Arc<FairSemaphore>,
     /// Requests of peers that are not admitted have a limit of their own, so that they cannot displace others.
     refused_requests: Arc<FairSemaphore>,
@@ -153,7 +153,7 @@ impl Server {
             let refusing = self
                 .clone()
                 .serve_connection(connection, self.refused_requests.clone());
-            tokio::spawn(timeout(REQUEST_WITHIN, refusing));
+            tokio::spawn(timeout(REQUEST_TIMEOUT, refusing));
         }
     }
 
@@ -183,17 +183,17 @@ impl Server {
         source: Source,
         permit: Permit,
     ) -> io::Result<()> {
-        let connected = match timeout(REQUEST_WITHIN, request::read(&mut stream)).await?? {
+        let connected = match timeout(REQUEST_TIMEOUT, request::read(&mut stream)).await?? {
             Ok(target) => self.connect(&target, peer, source).await,
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
         match connected {
             Ok((socket, _connection_permit)) => {
-                timeout(REQUEST_WITHIN, request::answer(&mut stream, Ok(()))).await??;
+                timeout(REQUEST_TIMEOUT, request::respond(&mut stream, Ok(()))).await??;
                 drop(permit);
                 splice(stream, socket, |_| (), |_| ()).await
             }
-            Err(why) => timeout(REQUEST_WITHIN, request::refuse(&mut stream, &why)).await?,
+            Err(reason) => timeout(REQUEST_TIMEOUT, request::refuse(&mut stream, &reason)).await?,
         }
     }
 
@@ -203,18 +203,23 @@ impl Server {
         target: &Target,
         peer: NodeId,
         source: Source,
-    ) -> Result<(Local, Permit), String> {
+    ) -> Result<(LocalSocket, Permit), String> {
         if !self.policy.admits(peer) {
             return Err(refusal_reason(peer));
         }
-        if !self.policy.allow_forward.iter().any(|allowed| allowed.is(target)) {
+        if !self
+            .policy
+            .allow_forward
+            .iter()
+            .any(|allowed| allowed.matches(target))
+        {
             return Err(format!("the peer does not allow forwarding to {target}"));
         }
         let Some(permit) = self.connections.take(source) else {
             return Err("the peer forwards too many connections; try again later".to_owned());
         };
-        match timeout(CONNECT_WITHIN, TcpStream::connect((target.host(), target.port))).await {
-            Ok(Ok(socket)) => Ok((Local::new(socket), permit)),
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect((target.host(), target.port))).await {
+            Ok(Ok(socket)) => Ok((LocalSocket::new(socket), permit)),
             Ok(Err(error)) => Err(format!("the peer cannot connect to {target}: {error}")),
             Err(_) => Err(format!("the peer got no answer from {target}")),
         }

@@ -13,12 +13,12 @@ pub(super) const MAX_TARGET: usize = 255;
 
 /// A value of `--from`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Admitted {
+pub(crate) enum AllowedPeer {
     Anyone,
     Peer(NodeId),
 }
 
-impl FromStr for Admitted {
+impl FromStr for AllowedPeer {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -26,7 +26,7 @@ impl FromStr for Admitted {
             "anyone" => Ok(Self::Anyone),
             id => parse_node_id(id)
                 .map(Self::Peer)
-                .map_err(|why| format!("{why}; or anyone")),
+                .map_err(|reason| format!("{reason}; or anyone")),
         }
     }
 }
@@ -45,7 +45,7 @@ impl Target {
     }
 
     /// Whether both name the same port. Host names are not resolved, because DNS must not decide what is allowed.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(super) fn matches(&self, other: &Self) -> bool {
         self.port == other.port && self.host().eq_ignore_ascii_case(other.host())
     }
 }
@@ -54,16 +54,16 @@ impl FromStr for Target {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| format!("'{text}' is not [HOST:]PORT: {why}");
+        let invalid = |reason: &str| format!("'{text}' is not [HOST:]PORT: {reason}");
         if text.len() > MAX_TARGET {
-            return Err(wrong("it is too long"));
+            return Err(invalid("it is too long"));
         }
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) => (Some(host), port),
             None => (None, text),
         };
-        let port = port_of(port, 1).ok_or_else(|| wrong("the port must be a number from 1 to 65535"))?;
-        let host = host.map(|host| host_of(host).map_err(wrong)).transpose()?;
+        let port = parse_port(port, 1).ok_or_else(|| invalid("the port must be a number from 1 to 65535"))?;
+        let host = host.map(|host| parse_host(host).map_err(invalid)).transpose()?;
         Ok(Self { host, port })
     }
 }
@@ -80,30 +80,30 @@ impl fmt::Display for Target {
 
 /// `[LOCAL_ADDRESS:]LOCAL_PORT:[HOST:]REMOTE_PORT`, as in `ssh -L`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Spec {
+pub(crate) struct ForwardSpec {
     /// Port 0 is any free port.
     pub(super) local: SocketAddr,
     pub(super) target: Target,
 }
 
-impl FromStr for Spec {
+impl FromStr for ForwardSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |why: &str| {
+        let invalid = |reason: &str| {
             format!(
-                "'{text}' is not LOCAL_PORT:REMOTE_PORT or LOCAL_ADDRESS:LOCAL_PORT:HOST:REMOTE_PORT: {why}"
+                "'{text}' is not LOCAL_PORT:REMOTE_PORT or LOCAL_ADDRESS:LOCAL_PORT:HOST:REMOTE_PORT: {reason}"
             )
         };
-        let fields = fields(text).ok_or_else(|| wrong("a bracket is not closed"))?;
+        let fields = fields(text).ok_or_else(|| invalid("a bracket is not closed"))?;
         // Of three fields, the first one is an address or a port.
         let (address, port, host, remote) = match fields.as_slice() {
             [port, remote] => (None, *port, None, *remote),
-            [port, host, remote] if port_of(port, 0).is_some() => (None, *port, Some(*host), *remote),
+            [port, host, remote] if parse_port(port, 0).is_some() => (None, *port, Some(*host), *remote),
             [address, port, remote] => (Some(*address), *port, None, *remote),
             [address, port, host, remote] => (Some(*address), *port, Some(*host), *remote),
             _ => {
-                return Err(wrong(
+                return Err(invalid(
                     "it has too few or too many parts; IPv6 addresses need brackets",
                 ));
             }
@@ -113,14 +113,15 @@ impl FromStr for Spec {
             Some(address) => {
                 let bare = address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
                 let parsed = bare.unwrap_or(address).parse();
-                parsed.map_err(|_| wrong("the address to listen at must be an IP address of this machine"))?
+                parsed
+                    .map_err(|_| invalid("the address to listen at must be an IP address of this machine"))?
             }
         };
         let port =
-            port_of(port, 0).ok_or_else(|| wrong("the local port must be a number from 0 to 65535"))?;
-        let remote =
-            port_of(remote, 1).ok_or_else(|| wrong("the remote port must be a number from 1 to 65535"))?;
-        let host = host.map(|host| host_of(host).map_err(wrong)).transpose()?;
+            parse_port(port, 0).ok_or_else(|| invalid("the local port must be a number from 0 to 65535"))?;
+        let remote = parse_port(remote, 1)
+            .ok_or_else(|| invalid("the remote port must be a number from 1 to 65535"))?;
+        let host = host.map(|host| parse_host(host).map_err(invalid)).transpose()?;
         Ok(Self {
             local: SocketAddr::new(address, port),
             target: Target { host, port: remote },
@@ -145,13 +146,13 @@ fn fields(text: &str) -> Option<Vec<&str>> {
     }
 }
 
-fn port_of(text: &str, least: u16) -> Option<u16> {
+fn parse_port(text: &str, min: u16) -> Option<u16> {
     // `parse` accepts a plus sign.
     let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    text.parse().ok().filter(|&port| digits && port >= least)
+    text.parse().ok().filter(|&port| digits && port >= min)
 }
 
-fn host_of(text: &str) -> Result<String, &'static str> {
+fn parse_host(text: &str) -> Result<String, &'static str> {
     let is_invalid = |byte: u8| !byte.is_ascii_graphic() || b"[]:/@".contains(&byte);
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     match bare {
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     fn spec(text: &str) -> (String, String) {
-        let spec: Spec = text.parse().unwrap();
+        let spec: ForwardSpec = text.parse().unwrap();
         (spec.local.to_string(), spec.target.to_string())
     }
 
@@ -193,7 +194,7 @@ mod tests {
 
     #[test]
     fn invalid_forwards_are_refused_with_the_reason() {
-        for (text, why) in [
+        for (text, reason) in [
             ("22", "too few"),
             ("", "too few"),
             ("a:b", "local port"),
@@ -207,8 +208,8 @@ mod tests {
             ("2222:a b:22", "name"),
             ("2222::22", "missing"),
         ] {
-            let error = text.parse::<Spec>().unwrap_err();
-            assert!(error.contains(why), "{text}: {error}");
+            let error = text.parse::<ForwardSpec>().unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
         }
         assert!("x:0".parse::<Target>().is_err() && "0".parse::<Target>().is_err());
         assert!(format!("{}:22", "a".repeat(300)).parse::<Target>().is_err());
@@ -217,10 +218,10 @@ mod tests {
     #[test]
     fn host_names_are_compared_as_text() {
         let target = |text: &str| text.parse::<Target>().unwrap();
-        assert!(target("22").is(&target("127.0.0.1:22")));
-        assert!(target("DB.internal:22").is(&target("db.internal:22")));
+        assert!(target("22").matches(&target("127.0.0.1:22")));
+        assert!(target("DB.internal:22").matches(&target("db.internal:22")));
         for other in ["localhost:22", "[::1]:22", "23", "10.0.0.1:22"] {
-            assert!(!target("22").is(&target(other)), "{other}");
+            assert!(!target("22").matches(&target(other)), "{other}");
         }
         for text in ["22", "db.internal:5432", "[fd00::7]:80"] {
             assert_eq!(target(text).to_string(), text);

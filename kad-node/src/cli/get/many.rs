@@ -19,14 +19,14 @@ use crate::cli::reply::{CommandResult, Failure, with_expiry};
 const MAX_FILES: usize = 4;
 
 /// The output directory. Dropping it removes the directories that it has created and that are still empty.
-struct Output<'a> {
+struct OutputDirectory<'a> {
     path: &'a Path,
     /// `path` without symbolic links.
     root: PathBuf,
     created: RefCell<BTreeSet<PathBuf>>,
 }
 
-impl<'a> Output<'a> {
+impl<'a> OutputDirectory<'a> {
     fn new(path: &'a Path) -> io::Result<Self> {
         let mut output = Self {
             path,
@@ -70,7 +70,7 @@ impl<'a> Output<'a> {
     }
 }
 
-impl Drop for Output<'_> {
+impl Drop for OutputDirectory<'_> {
     fn drop(&mut self) {
         for directory in self.created.get_mut().iter().rev() {
             // This fails unless the directory is empty.
@@ -80,15 +80,15 @@ impl Drop for Output<'_> {
 }
 
 /// Fetches the files of a list, and reports each.
-pub(super) async fn get(
+pub(super) async fn get_list(
     client: &ClientArgs,
     list: &Path,
     directory: &Path,
     options: FetchOptions,
 ) -> CommandResult {
-    let lines = lists::read(list, lists::wanted).await?;
+    let lines = lists::read(list, lists::parse_download).await?;
     lists::check_paths(list, &lines)?;
-    let output = Output::new(directory).map_err(|error| {
+    let output = OutputDirectory::new(directory).map_err(|error| {
         let name = directory.display();
         Failure::usage(format!(
             "{name} cannot be created: {error}; give another directory with -o"
@@ -110,12 +110,12 @@ pub(super) async fn get(
                     fields["bytes"] = json!(fetched.bytes);
                     fields["chunks"] = json!(fetched.chunks);
                     fields["restored"] = json!(fetched.restored);
-                    reporter.good(&with_expiry(fields, fetched.expires), lists::line(&key, &path));
+                    reporter.success(&with_expiry(fields, fetched.expires), lists::line(&key, &path));
                 }
-                Err(failure) => reporter.bad(fields, &name, &failure),
+                Err(failure) => reporter.failure(fields, &name, &failure),
             }
         }
-        reporter.end(json!({}), "files", "fetched")
+        reporter.finish(json!({}), "files", "fetched")
     })
     .await
 }

@@ -15,7 +15,7 @@ use crate::cli::client::{dht_client, with_own_node};
 use crate::cli::control::{ControlClient, NodeArgs, Request};
 use crate::cli::parse::{date, until};
 use crate::cli::progress::Progress;
-use crate::cli::reply::{self, Answer, CommandResult, Failure};
+use crate::cli::reply::{self, CommandResult, Failure, Output};
 
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
 const MAX_CENSUSES: usize = 16;
@@ -24,7 +24,7 @@ impl From<HoldingsError> for Failure {
     fn from(error: HoldingsError) -> Self {
         match error {
             HoldingsError::NoRecords { .. } | HoldingsError::Directory(_) => {
-                Self::usage(error).and("give the directory of a node with --data")
+                Self::usage(error).with_hint("give the directory of a node with --data")
             }
             _ => Self::usage(error),
         }
@@ -45,15 +45,15 @@ pub(crate) struct ListArgs {
 
 pub(crate) async fn list(args: ListArgs) -> CommandResult {
     let ListArgs { node, join } = args;
-    let file = join.network.settings()?;
-    let data = node.directory(file.data.as_ref())?;
-    let k = usize::from(file.parameters.k);
+    let settings = join.network.settings()?;
+    let data = node.directory(settings.data.as_ref())?;
+    let k = usize::from(settings.parameters.k);
     // A running node has locked its store.
     let mut pinned = match ControlClient::connect(&data).await {
         Ok(mut node) => node.query(Request::Pinned).await?,
         Err(_) => {
-            let holdings = Holdings::open(&data, &file.network, &file.parameters)?;
-            Pinned::new(&holdings.list(UnixTime::system())?, k)
+            let holdings = Holdings::open(&data, &settings.network, &settings.parameters)?;
+            PinList::new(&holdings.list(UnixTime::system())?, k)
         }
     };
     if join.has_bootstrap()? {
@@ -62,19 +62,19 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
             with_own_node(builder, async |node| pinned.count_replicas(node).await).await
         };
         if let Err(failure) = counted.await {
-            let why = failure.sentence;
-            reply::aside(&format!("warning: replicas are not counted: {why}"));
+            let reason = failure.message;
+            reply::eprint_line(&format!("warning: replicas are not counted: {reason}"));
         }
     }
     let text = pinned.to_string();
     pinned.pinned.iter_mut().for_each(|row| row.sample.clear());
-    Ok(Answer::new(json!(pinned), text))
+    Ok(Output::new(json!(pinned), text))
 }
 
 /// The answer to `pin rm`.
 pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> CommandResult {
     let Some(Forgotten { records, shared, .. }) = removed else {
-        return Err(Failure::negative(format!(
+        return Err(Failure::new(format!(
             "{key} is not pinned here; 'kad-node pin ls' lists what is"
         )));
     };
@@ -85,13 +85,13 @@ pub(crate) fn unpinned(key: Key, removed: Option<Forgotten>) -> CommandResult {
             "unpinned; {records} records were removed, and {shared} stay, since they belong to other pinned files"
         ),
     };
-    Ok(Answer::new(fields, text))
+    Ok(Output::new(fields, text))
 }
 
 /// The pinned files and records of a node, as `--json` prints them.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Pinned {
-    pinned: Vec<Row>,
+pub(crate) struct PinList {
+    pinned: Vec<PinEntry>,
     /// Number of further entries that are not listed.
     more: u64,
     /// Number of damaged records.
@@ -99,10 +99,10 @@ pub(crate) struct Pinned {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Row {
+struct PinEntry {
     key: String,
     #[serde(flatten)]
-    what: What,
+    what: PinKind,
     bytes: u64,
     records: u64,
     /// Records that are not on this disk.
@@ -112,7 +112,7 @@ struct Row {
     /// Number of replicas that each record should have.
     replicas: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
-    copies: Option<Copies>,
+    copies: Option<ReplicaCounts>,
     /// Keys of records whose replicas are counted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sample: Vec<String>,
@@ -120,7 +120,7 @@ struct Row {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
-enum What {
+enum PinKind {
     File {
         encrypted: bool,
         code: Option<String>,
@@ -140,7 +140,7 @@ enum What {
 
 /// Replicas on other nodes of the records that were counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Copies {
+struct ReplicaCounts {
     /// The target, or the number of nodes if the network has fewer.
     wanted: usize,
     min: usize,
@@ -149,10 +149,10 @@ struct Copies {
     records_counted: usize,
 }
 
-impl Pinned {
+impl PinList {
     /// `k` is the number of replicas of a record in this network.
     pub(crate) fn new(listing: &Listing, k: usize) -> Self {
-        let rows = listing.holdings.iter().map(|holding| Row::new(holding, k));
+        let rows = listing.holdings.iter().map(|holding| PinEntry::new(holding, k));
         Self {
             pinned: rows.collect(),
             more: listing.more,
@@ -186,10 +186,10 @@ impl Pinned {
                 Err(NodeError::Query(_)) => 0,
                 Err(error) => return Err(error.into()),
             });
-            progress.count(done + 1, total);
+            progress.set_count(done + 1, total);
         }
         for (row, counts) in self.pinned.iter_mut().zip(counts) {
-            row.copies = Copies::new(counts, row.replicas.min(nodes));
+            row.copies = ReplicaCounts::new(counts, row.replicas.min(nodes));
         }
         Ok(())
     }
@@ -201,7 +201,7 @@ fn replicas<A>(holders: &[Holder<A>], seq: u64) -> usize {
     others.filter(|holder| holder.seq >= seq).count()
 }
 
-impl Copies {
+impl ReplicaCounts {
     fn new(mut counts: Vec<usize>, wanted: usize) -> Option<Self> {
         counts.sort_unstable();
         let at = |index: usize| counts.get(index).map(|count| wanted.min(*count));
@@ -215,7 +215,7 @@ impl Copies {
     }
 }
 
-impl Row {
+impl PinEntry {
     fn new(holding: &Holding, k: usize) -> Self {
         let class = match holding.kind {
             HoldingKind::File { replicas, .. } => replicas,
@@ -224,23 +224,23 @@ impl Row {
         let what = match holding.kind {
             HoldingKind::File {
                 is_encrypted, code, ..
-            } => What::File {
+            } => PinKind::File {
                 encrypted: is_encrypted,
                 code: code.map(|code| code.to_string()),
             },
-            HoldingKind::Wanted => What::Wanted,
-            HoldingKind::Mutable { seq, is_deleted } => What::Mutable {
+            HoldingKind::Wanted => PinKind::Wanted,
+            HoldingKind::Mutable { seq, is_deleted } => PinKind::Mutable {
                 seq,
                 deleted: is_deleted,
             },
             HoldingKind::Provider {
                 provider,
                 is_withdrawn,
-            } => What::Provider {
+            } => PinKind::Provider {
                 provider: provider.to_string(),
                 withdrawn: is_withdrawn,
             },
-            _ => What::Value,
+            _ => PinKind::Value,
         };
         Self {
             key: holding.key.to_string(),
@@ -257,7 +257,7 @@ impl Row {
     }
 }
 
-impl What {
+impl PinKind {
     /// Kind and oldest version of the records that count as replicas. `None` for announcements: a holder reports that
     /// it has providers of a key, but not which.
     const fn counted(&self) -> Option<(Kind, u64)> {
@@ -269,7 +269,7 @@ impl What {
     }
 }
 
-impl fmt::Display for Pinned {
+impl fmt::Display for PinList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replicas = "replicas (min / median / max)";
         let mut table = reply::table(&["key", "what", "bytes", "records", "expires", replicas]);
@@ -303,7 +303,7 @@ impl fmt::Display for Pinned {
     }
 }
 
-impl fmt::Display for Copies {
+impl fmt::Display for ReplicaCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.records_counted {
             1 => write!(f, "{} of {}", self.min, self.wanted),
@@ -316,7 +316,7 @@ impl fmt::Display for Copies {
     }
 }
 
-impl fmt::Display for What {
+impl fmt::Display for PinKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::File { encrypted, code } => {
@@ -356,8 +356,8 @@ mod tests {
 
     #[test]
     fn the_replicas_of_many_records_are_shown_as_minimum_median_and_maximum() {
-        assert_eq!(Copies::new(Vec::new(), 20), None);
-        let shown = |counts: &[usize]| Copies::new(counts.to_vec(), 5).unwrap().to_string();
+        assert_eq!(ReplicaCounts::new(Vec::new(), 20), None);
+        let shown = |counts: &[usize]| ReplicaCounts::new(counts.to_vec(), 5).unwrap().to_string();
         assert_eq!(shown(&[3]), "3 of 5");
         assert_eq!(shown(&[9, 1, 3, 2]), "1 / 3 / 5 of 5");
     }

@@ -10,12 +10,12 @@ use kad_node::files::pinned::PinnedFile;
 
 /// Interval between two checks of a complete file. A check only reads the node's own disk, from which records may have expired
 /// while the node was stopped. Files without space are retried at the same interval.
-const CHECK: Duration = Duration::from_secs(6 * 3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
-/// The retry delay after the first failure; it doubles up to [`LONGEST_PAUSE`].
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// The retry delay after the first failure; it doubles up to [`BACKOFF_LIMIT`].
+const INITIAL_BACKOFF: Duration = Duration::from_secs(5);
 
-const LONGEST_PAUSE: Duration = Duration::from_secs(600);
+const BACKOFF_LIMIT: Duration = Duration::from_secs(600);
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub(super) struct Schedule {
 struct Entry {
     at: Instant,
     /// The retry delay after the next failure.
-    pause: Duration,
+    backoff: Duration,
     last: Outcome,
 }
 
@@ -56,17 +56,17 @@ impl Schedule {
     }
 
     /// Records the result of a check. Returns whether it differs from the last one.
-    pub(super) fn note(&mut self, key: Key, outcome: Outcome, now: Instant) -> bool {
+    pub(super) fn record(&mut self, key: Key, outcome: Outcome, now: Instant) -> bool {
         let before = self.files.remove(&key);
         let is_new = before.as_ref().is_none_or(|before| before.last != outcome);
-        let pause = before.map_or(FIRST_PAUSE, |before| before.pause);
-        let (wait, pause) = match outcome {
-            Outcome::Failed => (pause, (pause * 2).min(LONGEST_PAUSE)),
-            Outcome::Complete | Outcome::NoSpace => (CHECK, FIRST_PAUSE),
+        let backoff = before.map_or(INITIAL_BACKOFF, |before| before.backoff);
+        let (wait, backoff) = match outcome {
+            Outcome::Failed => (backoff, (backoff * 2).min(BACKOFF_LIMIT)),
+            Outcome::Complete | Outcome::NoSpace => (CHECK_INTERVAL, INITIAL_BACKOFF),
         };
         let entry = Entry {
             at: now + wait,
-            pause,
+            backoff,
             last: outcome,
         };
         self.files.insert(key, entry);
@@ -76,7 +76,7 @@ impl Schedule {
     /// The time until the next check.
     pub(super) fn wait(&self, now: Instant) -> Duration {
         let next = self.files.values().map(|entry| entry.at).min();
-        next.map_or(CHECK, |next| next.saturating_duration_since(now))
+        next.map_or(CHECK_INTERVAL, |next| next.saturating_duration_since(now))
     }
 }
 
@@ -108,24 +108,24 @@ mod tests {
     fn failed_files_are_retried_with_growing_pauses_and_delay_no_other() {
         let (mut schedule, files, start) = (Schedule::default(), files(2), Instant::now());
         assert_eq!(keys(&schedule.due(&files, start)), [key(0), key(1)]);
-        assert!(schedule.note(key(0), Outcome::Complete, start));
-        assert!(schedule.note(key(1), Outcome::Failed, start));
+        assert!(schedule.record(key(0), Outcome::Complete, start));
+        assert!(schedule.record(key(1), Outcome::Failed, start));
         let (mut now, mut tries) = (start, 1);
-        while now < start + CHECK - LONGEST_PAUSE {
+        while now < start + CHECK_INTERVAL - BACKOFF_LIMIT {
             now += schedule.wait(now);
             assert_eq!(keys(&schedule.due(&files, now)), [key(1)]);
             assert!(
-                !schedule.note(key(1), Outcome::Failed, now),
+                !schedule.record(key(1), Outcome::Failed, now),
                 "the failure was reported before"
             );
             tries += 1;
         }
         // Eight retries with pauses of 5, 10, 20 … 600 seconds, then one every ten minutes.
         assert!((40..44).contains(&tries), "{tries} times in six hours");
-        assert!(schedule.note(key(1), Outcome::Complete, now));
-        assert!(schedule.note(key(1), Outcome::Failed, now));
+        assert!(schedule.record(key(1), Outcome::Complete, now));
+        assert!(schedule.record(key(1), Outcome::Failed, now));
         assert_eq!(
-            schedule.wait(now).min(FIRST_PAUSE),
+            schedule.wait(now).min(INITIAL_BACKOFF),
             schedule.wait(now),
             "pauses start at the shortest again"
         );
@@ -134,17 +134,17 @@ mod tests {
     #[test]
     fn a_file_without_space_is_reported_once_and_retried_after_six_hours() {
         let (mut schedule, files, start) = (Schedule::default(), files(1), Instant::now());
-        assert!(schedule.note(key(0), Outcome::NoSpace, start));
-        assert!(schedule.due(&files, start + CHECK / 2).is_empty());
-        assert_eq!(schedule.wait(start), CHECK);
-        assert_eq!(schedule.due(&files, start + CHECK).len(), 1);
-        assert!(!schedule.note(key(0), Outcome::NoSpace, start + CHECK));
+        assert!(schedule.record(key(0), Outcome::NoSpace, start));
+        assert!(schedule.due(&files, start + CHECK_INTERVAL / 2).is_empty());
+        assert_eq!(schedule.wait(start), CHECK_INTERVAL);
+        assert_eq!(schedule.due(&files, start + CHECK_INTERVAL).len(), 1);
+        assert!(!schedule.record(key(0), Outcome::NoSpace, start + CHECK_INTERVAL));
     }
 
     #[test]
     fn a_file_that_was_unpinned_and_pinned_again_is_due_at_once() {
         let (mut schedule, mut files, start) = (Schedule::default(), files(1), Instant::now());
-        schedule.note(key(0), Outcome::Complete, start);
+        schedule.record(key(0), Outcome::Complete, start);
         assert!(schedule.due(&files, start).is_empty());
         files[0].is_whole = false;
         assert_eq!(keys(&schedule.due(&files, start)), [key(0)]);
@@ -154,7 +154,7 @@ mod tests {
     fn new_files_are_due_at_once_and_unpinned_ones_are_dropped() {
         let (mut schedule, all, start) = (Schedule::default(), files(3), Instant::now());
         for file in &all[..2] {
-            schedule.note(file.key, Outcome::Failed, start);
+            schedule.record(file.key, Outcome::Failed, start);
         }
         assert_eq!(keys(&schedule.due(&all[1..], start)), [key(2)]);
         assert_eq!(schedule.files.len(), 1);

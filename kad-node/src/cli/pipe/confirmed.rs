@@ -19,56 +19,56 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, sp
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::{Broken, Ends, copy_both};
-use crate::cli::forward::request::{self, answer, read_answer};
+use super::{LocalIo, PipeError, copy_both};
+use crate::cli::forward::request::{self, read_response, respond};
 use crate::cli::paths::PathLog;
 use crate::cli::reply::Failure;
 
 /// First bytes of the two streams.
-const BYTES: u8 = 0;
+const DATA: u8 = 0;
 const OUTCOMES: u8 = 1;
 
 /// Limit on the time to send or receive the reason of a failure: several round trips and retransmissions.
-pub(super) const REASON_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const REASON_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The two streams of a pipe.
 #[derive(Debug)]
 pub(crate) struct Streams<S = Stream> {
-    bytes: S,
+    data: S,
     outcomes: S,
 }
 
 impl Streams {
     /// At the connecting end.
     pub(crate) async fn open(connection: &Connection) -> io::Result<Self> {
-        let (mut bytes, mut outcomes) = (connection.open().await?, connection.open().await?);
-        bytes.write_u8(BYTES).await?;
+        let (mut data, mut outcomes) = (connection.open().await?, connection.open().await?);
+        data.write_u8(DATA).await?;
         outcomes.write_u8(OUTCOMES).await?;
-        Ok(Self { bytes, outcomes })
+        Ok(Self { data, outcomes })
     }
 
     /// At the listening end.
     pub(crate) async fn accept(connection: &Connection) -> io::Result<Self> {
-        let (mut bytes, mut outcomes) = (connection.accept().await?, connection.accept().await?);
-        match (bytes.read_u8().await?, outcomes.read_u8().await?) {
-            (BYTES, OUTCOMES) => {}
-            (OUTCOMES, BYTES) => std::mem::swap(&mut bytes, &mut outcomes),
+        let (mut data, mut outcomes) = (connection.accept().await?, connection.accept().await?);
+        match (data.read_u8().await?, outcomes.read_u8().await?) {
+            (DATA, OUTCOMES) => {}
+            (OUTCOMES, DATA) => std::mem::swap(&mut data, &mut outcomes),
             _ => return Err(io::Error::other("the peer uses another protocol for pipes")),
         }
-        Ok(Self { bytes, outcomes })
+        Ok(Self { data, outcomes })
     }
 }
 
 /// Sends a connected peer the reason why it is refused, and closes the connection.
-pub(crate) async fn refuse(connection: Connection, why: &str) {
+pub(crate) async fn refuse(connection: Connection, reason: &str) {
     let refusing = async {
         let mut streams = Streams::accept(&connection).await?;
-        request::refuse(&mut streams.outcomes, why).await?;
+        request::refuse(&mut streams.outcomes, reason).await?;
         connection.close().await;
         Ok::<_, io::Error>(())
     };
     // Without the reason, the peer only sees that the connection was closed.
-    let _ = timeout(REASON_WITHIN, refusing).await;
+    let _ = timeout(REASON_TIMEOUT, refusing).await;
 }
 
 /// Copies in both directions until both ends know that both outputs have received all data. `is_dialled`: this is the
@@ -78,20 +78,20 @@ pub(crate) async fn refuse(connection: Connection, why: &str) {
 /// If one of the outputs has not received all data, or this is unknown. The other end fails too.
 pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
     streams: Streams<S>,
-    ends: Ends<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
+    local_io: LocalIo<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,
     is_dialled: bool,
     path_log: &PathLog,
 ) -> Result<(), Failure> {
     let (mut receiver, mut sender) = split(streams.outcomes);
     {
-        let mut outcome = pin!(read_answer(&mut receiver));
+        let mut outcome = pin!(read_response(&mut receiver));
         // Data that has arrived is still written after the end of the connection.
         let lost = Notify::new();
-        let gone = async {
+        let peer_closed = async {
             lost.notified().await;
             io::ErrorKind::ConnectionReset.into()
         };
-        let mut copying = pin!(copy_both(streams.bytes, ends, gone, path_log));
+        let mut copying = pin!(copy_both(streams.data, local_io, peer_closed, path_log));
         let mut received = None;
         let copied = loop {
             tokio::select! {
@@ -100,38 +100,41 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
                     if outcome.is_err() {
                         lost.notify_one();
                     }
-                    received = Some(taken(outcome)?);
+                    received = Some(check_outcome(outcome)?);
                 }
             }
         };
         match copied {
             Ok(()) => {}
-            Err(Broken::Here { failure, there }) => {
+            Err(PipeError::Local {
+                failure,
+                peer_message,
+            }) => {
                 // The connection is closed once the peer has received the reason.
-                let _ = timeout(REASON_WITHIN, request::refuse(&mut sender, &there)).await;
+                let _ = timeout(REASON_TIMEOUT, request::refuse(&mut sender, &peer_message)).await;
                 return Err(failure);
             }
-            Err(Broken::There(failure)) => {
+            Err(PipeError::Remote(failure)) => {
                 if received.is_none()
-                    && let Ok(outcome) = timeout(REASON_WITHIN, outcome).await
+                    && let Ok(outcome) = timeout(REASON_TIMEOUT, outcome).await
                 {
-                    let _ = taken(outcome)?;
+                    let _ = check_outcome(outcome)?;
                 }
                 return Err(failure);
             }
         }
         if !is_dialled {
-            answer(&mut sender, Ok(())).await.map_err(unknown)?;
+            respond(&mut sender, Ok(())).await.map_err(unconfirmed)?;
         }
         match received {
             Some(received) => received,
-            None => taken(outcome.await)?,
+            None => check_outcome(outcome.await)?,
         }
-        .map_err(unknown)?;
+        .map_err(unconfirmed)?;
     }
     let ending = async {
         if is_dialled {
-            answer(&mut sender, Ok(())).await?;
+            respond(&mut sender, Ok(())).await?;
             sender.shutdown().await?;
             // The peer closes the stream after that.
             receiver.read_u8().await.map(drop)
@@ -148,16 +151,16 @@ pub(super) async fn exchange<S: AsyncRead + AsyncWrite>(
 ///
 /// # Errors
 /// With the reason of the peer.
-fn taken(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Failure> {
+fn check_outcome(outcome: io::Result<Result<(), String>>) -> Result<io::Result<()>, Failure> {
     match outcome {
         Ok(Ok(())) => Ok(Ok(())),
-        Ok(Err(why)) => Err(Failure::negative(why)),
+        Ok(Err(reason)) => Err(Failure::new(reason)),
         Err(error) => Ok(Err(error)),
     }
 }
 
-fn unknown(error: io::Error) -> Failure {
-    Failure::negative(format!(
+fn unconfirmed(error: io::Error) -> Failure {
+    Failure::new(format!(
         "the connection ended before the peer had confirmed that all data arrived: {error}"
     ))
 }

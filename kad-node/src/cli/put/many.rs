@@ -19,7 +19,10 @@ const MAX_SMALL: usize = 4096;
 const MAX_SMALL_BYTES: usize = 16 << 20;
 
 /// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
-pub(super) async fn files(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Vec<PathBuf>, Failure> {
+pub(super) async fn files_to_store(
+    names: Vec<PathBuf>,
+    list: Option<&Path>,
+) -> Result<Vec<PathBuf>, Failure> {
     let Some(list) = list else {
         for name in &names {
             check(name).await?;
@@ -28,8 +31,8 @@ pub(super) async fn files(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Ve
     };
     let lines = lists::read(list, |line| Ok(lists::name(line))).await?;
     for Line { number, item } in &lines {
-        let located = |why| Failure::usage(format!("line {number} of {}: {why}", list.display()));
-        check(item).await.map_err(|failure| located(failure.sentence))?;
+        let located = |reason| Failure::usage(format!("line {number} of {}: {reason}", list.display()));
+        check(item).await.map_err(|failure| located(failure.message))?;
     }
     Ok(lines.into_iter().map(|line| line.item).collect())
 }
@@ -42,14 +45,14 @@ async fn check(name: &Path) -> Result<(), Failure> {
         ));
     }
     match tokio::fs::metadata(name).await {
-        Ok(about) if !about.is_file() && !about.is_dir() => Ok(()),
+        Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Ok(()),
         _ => Source::open(name).await.map(drop),
     }
 }
 
 /// Stores files, and reports each. Sizes are known only after reading: pipes and files in `/proc` have none, and others
 /// may grow.
-pub(super) async fn put(
+pub(super) async fn put_files(
     node: &Node,
     files: Vec<PathBuf>,
     options: FileOptions,
@@ -72,11 +75,11 @@ pub(super) async fn put(
                 bytes += value.len();
                 small.push((name, value));
             }
-            Ok((source, _)) => match transfer::put(node, source, options, &Progress::hidden()).await {
+            Ok((source, _)) => match transfer::upload(node, source, options, &Progress::hidden()).await {
                 Ok(stored) => {
                     let reference = stored.reference().reveal();
                     let fields = fields(&name, &reference, stored.bytes, stored.chunks, stored.copies_min);
-                    reporter.good(
+                    reporter.success(
                         &with_expiry(fields, stored.expires),
                         lists::line(&reference, &name),
                     );
@@ -102,13 +105,13 @@ async fn put_small(
 ) -> Result<(), Failure> {
     let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
     let sizes: Vec<usize> = values.iter().map(Vec::len).collect();
-    let putting = node.put_many(values, options.put, |one| {
-        let (name, size) = (&names[one.position as usize], sizes[one.position as usize]);
-        match one.outcome {
+    let putting = node.put_many(values, options.put, |result| {
+        let (name, size) = (&names[result.position as usize], sizes[result.position as usize]);
+        match result.outcome {
             Ok(stored) => {
                 let key = stored.key.to_string();
                 let fields = fields(name, &key, size as u64, 1, stored.copies());
-                reporter.good(&with_expiry(fields, stored.expires), lists::line(&key, name));
+                reporter.success(&with_expiry(fields, stored.expires), lists::line(&key, name));
             }
             Err(error) => failed(reporter, name, &error.into()),
         }
@@ -119,7 +122,7 @@ async fn put_small(
 
 fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
     let name = name.display().to_string();
-    reporter.bad(json!({ "file": name }), &name, failure);
+    reporter.failure(json!({ "file": name }), &name, failure);
 }
 
 fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) -> Value {

@@ -7,11 +7,11 @@ use kad_node::Node;
 use serde_json::json;
 
 use crate::cli::bootstrap::MAINLINE_PREFIX;
-use crate::cli::config::{ConfigFile, Role, given_or};
+use crate::cli::config::{Role, Settings, given_or};
 use crate::cli::reply;
 use crate::cli::status::role_name;
 
-pub(super) fn announce(node: &Node, settings: &ConfigFile) {
+pub(super) fn announce(node: &Node, settings: &Settings) {
     let network = &settings.network;
     let (id, network_id) = (node.id(), node.network());
     let sockets = node.local().address.sockets();
@@ -43,7 +43,7 @@ pub(super) fn announce(node: &Node, settings: &ConfigFile) {
         text += &format!("\njoin it  --bootstrap {bootstrap}");
         fields["bootstrap"] = bootstrap.into();
     }
-    reply::item(&fields, text);
+    reply::print_item(&fields, text);
 }
 
 /// The addresses of this machine at which other machines may reach it.

@@ -15,23 +15,23 @@ use tokio::time::timeout;
 use crate::cli::arguments::{Membership, NetworkArgs};
 use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
 use crate::cli::parse::parse_key;
-use crate::cli::pin::list::{Pinned, unpinned};
+use crate::cli::pin::list::{PinList, unpinned};
 use crate::cli::pinner::Pinner;
 use crate::cli::proxy;
-use crate::cli::reply::{Answer, CommandResult, Failure};
-use crate::cli::status::Running;
+use crate::cli::reply::{CommandResult, Failure, Output};
+use crate::cli::status::RunningNode;
 
 /// Limit on a request in bytes: twice the longest list of keys.
 const MAX_REQUEST: u64 = 512 << 10;
 
 /// Limit on the time to read a request, and to write an answer. Other commands wait meanwhile.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(10);
+const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Commands whose requests this node sends at a time. Further ones fail.
 const MAX_PROXIES: usize = 128;
 
 pub(super) struct Control {
-    pub(super) running: Running,
+    pub(super) running: RunningNode,
     pub(super) network: NetworkArgs,
     /// Number of replicas of a record.
     pub(super) k: usize,
@@ -60,14 +60,14 @@ impl Control {
                 // The process has too many open files.
                 Err(error) => {
                     tracing::warn!(%error, "a command could not connect");
-                    tokio::time::sleep(TRANSFER_WITHIN).await;
+                    tokio::time::sleep(IO_TIMEOUT).await;
                 }
             }
         }
     }
 
     async fn answer(&self, mut stream: UnixStream, proxies: &mut JoinSet<()>) -> io::Result<()> {
-        let line = timeout(TRANSFER_WITHIN, read_line(&mut stream, MAX_REQUEST)).await??;
+        let line = timeout(IO_TIMEOUT, read_line(&mut stream, MAX_REQUEST)).await??;
         while proxies.try_join_next().is_some() {}
         let mut command = None;
         let answer = match serde_json::from_slice(&line) {
@@ -81,7 +81,7 @@ impl Control {
             Ok(request) => self.respond(request).await,
             Err(_) => Err(Failure::usage("the running node has another version; restart it")),
         };
-        timeout(TRANSFER_WITHIN, write_line(&mut stream, &answer)).await??;
+        timeout(IO_TIMEOUT, write_line(&mut stream, &answer)).await??;
         if let Some(command) = command {
             proxies.spawn(proxy::serve(self.running.node.clone(), command, stream));
         }
@@ -100,12 +100,12 @@ impl Control {
             Request::Peers => Ok(self.running.peers().await?),
             Request::Join | Request::Proxy(_) => {
                 let membership = Membership::of(node, self.network.clone()).await?;
-                Ok(Answer::json_only(json!(membership)))
+                Ok(Output::json_only(json!(membership)))
             }
             Request::Pinned => {
                 let wanted = pinner()?.files().keys();
                 let listing = node.files().pinned(wanted).await?;
-                Ok(Answer::json_only(json!(Pinned::new(&listing, self.k))))
+                Ok(Output::json_only(json!(PinList::new(&listing, self.k))))
             }
             Request::Pin(keys) => {
                 let keys: Vec<Key> = keys.iter().map(key).collect::<Result<_, _>>()?;
@@ -113,7 +113,7 @@ impl Control {
                 let text = format!(
                     "newly pinned: {added}; the running node looks for the files now, and 'kad-node pin ls' shows whether it has them"
                 );
-                Ok(Answer::new(json!({ "running": true, "added": added }), text))
+                Ok(Output::new(json!({ "running": true, "added": added }), text))
             }
             Request::Unpin(text) => {
                 let key = key(&text)?;
@@ -124,7 +124,7 @@ impl Control {
 }
 
 /// Replaces the socket of a killed node; this one has locked the directory. The socket gets its name once only the
-/// owner can open it. Its path is absolute, so that [`running`](crate::cli::control::running) finds it.
+/// owner can open it. Its path is absolute, so that [`running_nodes`](crate::cli::control::running_nodes) finds it.
 fn listen(data: &Path) -> io::Result<UnixListener> {
     let data = data.canonicalize()?;
     let new = data.join(NEW_SOCKET);

@@ -18,13 +18,13 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::cli::reply::Failure;
-use crate::cli::status::{Disk, Running, problems};
+use crate::cli::status::{Disk, RunningNode, problems};
 
 /// Requests that are answered at a time; further connections wait.
 const MAX_REQUESTS: usize = 8;
 
 /// Limit on the time to read a request and to write its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The text format of Prometheus.
 const FORMAT: &str = "text/plain; version=0.0.4";
@@ -42,7 +42,7 @@ pub(super) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> 
 }
 
 /// Answers requests until the node stops.
-pub(super) async fn serve(listener: TcpListener, running: Running) {
+pub(super) async fn serve(listener: TcpListener, running: RunningNode) {
     let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let stream = match listener.accept().await {
@@ -50,7 +50,7 @@ pub(super) async fn serve(listener: TcpListener, running: Running) {
             // The process has too many open files.
             Err(error) => {
                 tracing::warn!(%error, "a request for metrics could not be accepted");
-                tokio::time::sleep(ANSWER_WITHIN).await;
+                tokio::time::sleep(REQUEST_TIMEOUT).await;
                 continue;
             }
         };
@@ -62,13 +62,13 @@ pub(super) async fn serve(listener: TcpListener, running: Running) {
                 .keep_alive(false)
                 .serve_connection(TokioIo::new(stream), service);
             // A client that is slow or sends no HTTP gets no answer.
-            let _ = timeout(ANSWER_WITHIN, serving).await;
+            let _ = timeout(REQUEST_TIMEOUT, serving).await;
             drop(permit);
         });
     }
 }
 
-async fn respond(request: Request<Incoming>, running: &Running) -> hyper::http::Result<Response<String>> {
+async fn respond(request: Request<Incoming>, running: &RunningNode) -> hyper::http::Result<Response<String>> {
     let (status, body) = match request.uri().path() {
         "/metrics" => match text(running).await {
             Ok(text) => (StatusCode::OK, text),
@@ -81,7 +81,7 @@ async fn respond(request: Request<Incoming>, running: &Running) -> hyper::http::
 }
 
 /// All metrics. Names that end in `_total` are counters since the start, the others are gauges.
-async fn text(running: &Running) -> Result<String, NodeError> {
+async fn text(running: &RunningNode) -> Result<String, NodeError> {
     let node = &running.node;
     let stats = node.stats().await?;
     let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);

@@ -93,9 +93,9 @@ fn key(number: usize) -> Key {
 /// Runs operations number 0 to `count`, which is at least 1.
 async fn measure<'a>(count: usize, concurrency: usize, start: &dyn Fn(usize) -> Operation<'a>) -> Summary {
     let timed = stream::iter(0..count).map(async |number| {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let is_correct = start(number).await;
-        (began.elapsed(), is_correct)
+        (started_at.elapsed(), is_correct)
     });
     let mut results: Vec<_> = timed.buffer_unordered(concurrency).collect().await;
     results.sort_unstable();
