@@ -8,6 +8,8 @@ mod config;
 mod connect;
 mod control;
 mod crawl;
+mod file_io;
+mod format;
 mod forward;
 mod get;
 mod inspect;
@@ -16,8 +18,9 @@ mod key;
 mod lists;
 mod log;
 mod mutable;
+mod output;
 mod parse;
-mod paths;
+mod path_log;
 mod pin;
 mod pinner;
 mod pipe;
@@ -26,15 +29,10 @@ mod provide;
 mod proxy;
 mod put;
 mod repair;
-mod reply;
 mod run;
 mod signals;
 mod status;
-mod stay;
-mod stored;
-mod streams;
 mod testnet;
-mod transfer;
 mod untrusted;
 mod watch;
 
@@ -47,7 +45,7 @@ use serde_json::json;
 
 use self::control::Request;
 use self::log::Log;
-use self::reply::{CommandResult, Failure, Output};
+use self::output::{CommandResult, Failure, Output};
 use self::signals::Signals;
 
 /// Run a Kademlia node, store and fetch data, and connect to other nodes
@@ -55,7 +53,7 @@ use self::signals::Signals;
 #[command(name = "kad-node", version, propagate_version = true)]
 struct Cli {
     #[command(flatten)]
-    flags: reply::GlobalFlags,
+    flags: output::GlobalFlags,
     #[command(subcommand)]
     command: Command,
 }
@@ -179,10 +177,10 @@ pub(crate) fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_clap_error(&error),
     };
-    reply::set_flags(cli.flags);
+    output::set_flags(cli.flags);
     // These commands write the peer's data to standard output.
     let is_pipe = matches!(cli.command, Command::Listen(_) | Command::Connect(_));
-    reply::finish(cli.command.execute(), is_pipe)
+    output::finish(cli.command.execute(), is_pipe)
 }
 
 /// The command line, with the commands in groups.
@@ -227,7 +225,7 @@ impl Command {
             Self::GetMutable(args) => interruptible(mutable::get(args)),
             Self::Watch(args) => interruptible(watch::watch(args)),
             Self::DeleteMutable(args) => interruptible(mutable::delete(args)),
-            Self::Provide(args) if args.stay => block_on(stay::stay(args)),
+            Self::Provide(args) if args.stay => block_on(provide::stay(args)),
             Self::Provide(args) => interruptible(provide::provide(args)),
             Self::Providers(args) => interruptible(provide::providers(args)),
             Self::FindNode(args) => interruptible(inspect::find_node(args)),
@@ -269,11 +267,11 @@ fn print_clap_error(error: &clap::Error) -> ExitCode {
         let first = text.split("\n\n").next().unwrap_or(&text);
         let message = first.strip_prefix("error: ").unwrap_or(first);
         let words: Vec<&str> = message.split_whitespace().collect();
-        reply::print_line(json!({ "error": words.join(" ") }).to_string());
+        output::print_line(json!({ "error": words.join(" ") }).to_string());
     }
     // A failure could be reported nowhere else.
     let _ = error.print();
-    ExitCode::from(if error.use_stderr() { reply::EXIT_USAGE } else { 0 })
+    ExitCode::from(if error.use_stderr() { output::EXIT_USAGE } else { 0 })
 }
 
 fn completions(shell: clap_complete::Shell) -> Output {

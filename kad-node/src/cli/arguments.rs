@@ -15,8 +15,8 @@ use super::bootstrap::Bootstrap;
 use super::config::{Settings, given_or};
 use super::control::{self, ControlClient, Request};
 use super::key::read_key;
+use super::output::{Failure, notice};
 use super::parse::parse_duration;
-use super::reply::{Failure, notice};
 
 /// Contacts of a running node through which a command joins, besides that node.
 const MAX_CONTACTS: usize = 8;

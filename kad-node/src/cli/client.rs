@@ -14,9 +14,9 @@ use super::arguments::ClientArgs;
 use super::config::Settings;
 use super::control::{ControlClient, Request};
 use super::key::client_key;
+use super::output::{CommandResult, EXIT_FAILURE, Failure, notice};
 use super::progress::Progress;
 use super::proxy::Proxy;
-use super::reply::{CommandResult, EXIT_FAILURE, Failure, notice};
 use super::signals::Signals;
 
 /// Limit on the shutdown of a node. Peers are notified at once; the rest only waits for unanswered dials.

@@ -19,8 +19,8 @@ use serde::{Deserialize, Deserializer, de};
 use super::bootstrap::Bootstrap;
 use super::forward::spec::{AllowedPeer, Target};
 use super::key::read_secret;
+use super::output::Failure;
 use super::parse::parse_duration;
-use super::reply::Failure;
 
 /// Limit on the size of the file. The example with all its comments has 6 KB.
 const MAX_BYTES: u64 = 1 << 20;

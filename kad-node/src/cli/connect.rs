@@ -21,11 +21,11 @@ use super::forward::serve::{ForwardPolicy, refusal_reason};
 use super::forward::{request, spec::Target};
 use super::invitation;
 use super::key::client_key;
+use super::output::{self, CommandResult, Failure, Output, eprint_json, eprint_line, notice};
 use super::parse::{parse_listen, parse_protocol};
-use super::paths::PathLog;
+use super::path_log::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
-use super::reply::{self, CommandResult, Failure, Output, eprint_json, eprint_line, notice};
 use super::signals::Signals;
 
 /// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
@@ -229,7 +229,7 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
         // A peer that connects earlier does not find this node, and has to retry.
         let _ = timeout(PUBLISH_TIMEOUT, node.published()).await;
     }
-    if reply::is_json() {
+    if output::is_json() {
         eprint_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
     } else if let Some(invitation) = invitation {
         match protocol {
@@ -267,7 +267,7 @@ async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
         let result = pipe.run(connection, &mut stdin, &path_log).await;
         match result.map(|()| path_log.json(peer)) {
             result if !args.keep => return result.map(Output::json_only),
-            Ok(report) if reply::is_json() => eprint_json(&report),
+            Ok(report) if output::is_json() => eprint_json(&report),
             Ok(_) => {}
             Err(failure) => eprint_line(&format!("{peer}: {}", failure.message)),
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 
-use super::reply::{CommandResult, Failure};
+use super::output::{CommandResult, Failure};
 
 /// Name of the socket in the data directory.
 pub(crate) const SOCKET: &str = "control";

@@ -1,15 +1,18 @@
 //! `crawl`: contacts every node of the network, and reports its size, latency and dead contacts.
 
-mod report;
+use std::fmt::Write as _;
+use std::time::Duration;
 
-use kad_node::CrawlOptions;
-use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, MAX_PARALLEL};
+use kad_node::crawl::{CrawlProgress, DEFAULT_MAX_NODES, DEFAULT_PARALLEL, GroupSizes, MAX_PARALLEL};
+use kad_node::{Crawl, CrawlOptions};
+use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
 use super::client::{dht_client, with_own_node};
+use super::format::{millis, round, table};
+use super::output::{CommandResult, Output};
 use super::parse::parse_count;
 use super::progress::Progress;
-use super::reply::{CommandResult, Output};
 use super::signals::Signals;
 
 #[derive(Debug, clap::Args)]
@@ -47,11 +50,176 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         let watch = |at: CrawlProgress| bar.set_count(at.settled, at.heard);
         let crawl = node.crawl_until(options, stopped, watch).await?;
         drop(bar);
-        let output = Output::new(report::report_json(&crawl), report::report_text(&crawl));
+        let output = Output::new(report_json(&crawl), report_text(&crawl));
         Ok(match signal {
             Some(signal) => output.interrupted_by(signal),
             None => output,
         })
     })
     .await
+}
+
+/// Address groups in the table; the JSON has all that the crawl reports.
+const SHOWN_GROUPS: usize = 5;
+
+/// Width of the longest bar of the histogram, in characters.
+const BAR_WIDTH: usize = 40;
+
+const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
+
+fn report_json(crawl: &Crawl) -> Value {
+    let mut latency = json!({ "nodes": crawl.latency.nodes() });
+    for (name, share) in QUANTILES {
+        latency[name] = json!(crawl.latency.quantile(share).map(millis));
+    }
+    let bar = |(bound, nodes): (Duration, usize)| json!({ "below_ms": millis(bound), "nodes": nodes });
+    let histogram: Vec<Value> = crawl.latency.histogram().into_iter().map(bar).collect();
+    let groups = |sizes: &GroupSizes| {
+        let group = |(prefix, nodes): &(String, usize)| json!({ "prefix": prefix, "nodes": nodes });
+        let largest: Vec<Value> = sizes.largest.iter().map(group).collect();
+        json!({ "distinct": sizes.distinct, "largest": largest })
+    };
+    let buckets = crawl.buckets.iter().map(|bucket| {
+        json!({
+            "bucket": bucket.bucket,
+            "contacts_mean": round(bucket.contacts),
+            "known": bucket.known,
+            "dead": bucket.dead,
+            "dead_share": round(bucket.dead_share()),
+        })
+    });
+    json!({
+        "size": crawl.size,
+        "heard": crawl.heard,
+        "reachable": crawl.reachable,
+        "refused": crawl.refused,
+        "dead": crawl.dead,
+        "unknown": crawl.unknown,
+        "left_out": crawl.left_out,
+        "stopped": crawl.stopped,
+        "complete": crawl.is_complete(),
+        "requests": crawl.requests,
+        "unanswered": crawl.unanswered,
+        "took_ms": millis(crawl.took),
+        "latency_ms": latency,
+        "latency_histogram": histogram,
+        "groups": {
+            "private": crawl.groups.private,
+            "wide": groups(&crawl.groups.wide),
+            "narrow": groups(&crawl.groups.narrow),
+        },
+        "buckets": buckets.collect::<Vec<_>>(),
+    })
+}
+
+fn report_text(crawl: &Crawl) -> String {
+    let mut parts = vec![summary(crawl)];
+    if crawl.latency.nodes() > 0 {
+        parts.push(latency(crawl));
+    }
+    if !crawl.buckets.is_empty() {
+        parts.push(buckets(crawl));
+    }
+    parts.extend(groups(crawl));
+    parts.extend(caveats(crawl));
+    parts.join("\n\n")
+}
+
+fn summary(crawl: &Crawl) -> String {
+    let mut table = table(&[]);
+    let each = crawl.requests as f64 / crawl.heard.max(1) as f64;
+    let mut row = |name: &str, value: String| _ = table.add_row([name, &value]);
+    row("size of the network", crawl.size.to_string());
+    row("nodes found", crawl.heard.to_string());
+    row("  reachable", crawl.reachable.to_string());
+    if crawl.refused > 0 {
+        row("    refused to answer", crawl.refused.to_string());
+    }
+    row("  dead", crawl.dead.to_string());
+    if crawl.unknown > 0 {
+        row("  unknown", crawl.unknown.to_string());
+    }
+    row("requests", format!("{}, {each:.1} for each node", crawl.requests));
+    row("  unanswered", crawl.unanswered.to_string());
+    row("duration", format!("{:.2} s", crawl.took.as_secs_f64()));
+    table.trim_fmt()
+}
+
+fn latency(crawl: &Crawl) -> String {
+    let mut text = "round trips".to_owned();
+    for (name, share) in QUANTILES {
+        let time = crawl.latency.quantile(share).unwrap_or_default();
+        let _ = write!(text, "   {name} {:.1} ms", time.as_secs_f64() * 1e3);
+    }
+    let histogram = crawl.latency.histogram();
+    let largest = histogram.iter().map(|(_, nodes)| *nodes).fold(1, usize::max);
+    for (bound, nodes) in histogram {
+        let bar = "#".repeat((nodes * BAR_WIDTH).div_ceil(largest));
+        let _ = write!(text, "\n  below {:>9} {nodes:>7}  {bar}", short(bound));
+    }
+    text
+}
+
+fn buckets(crawl: &Crawl) -> String {
+    let mut table = table(&["bucket", "contacts per node", "checked", "dead", "share"]);
+    for bucket in &crawl.buckets {
+        table.add_row([
+            bucket.bucket.to_string(),
+            format!("{:.1}", bucket.contacts),
+            bucket.known.to_string(),
+            bucket.dead.to_string(),
+            format!("{:.1} %", 100.0 * bucket.dead_share()),
+        ]);
+    }
+    table.trim_fmt()
+}
+
+/// The address groups with the most nodes; `None` if no node has a public address.
+fn groups(crawl: &Crawl) -> Option<String> {
+    let groups = &crawl.groups;
+    if groups.wide.distinct == 0 {
+        return None;
+    }
+    let mut table = table(&["networks", "nodes"]);
+    if groups.private > 0 {
+        table.add_row(["private".to_owned(), groups.private.to_string()]);
+    }
+    for (width, sizes) in [("/16 and /32", &groups.wide), ("/24 and /48", &groups.narrow)] {
+        table.add_row([format!("{} {width}", sizes.distinct), String::new()]);
+        for (prefix, nodes) in sizes.largest.iter().take(SHOWN_GROUPS) {
+            table.add_row([format!("  {prefix}"), nodes.to_string()]);
+        }
+    }
+    Some(table.trim_fmt())
+}
+
+/// Why the results may not cover the whole network.
+fn caveats(crawl: &Crawl) -> Vec<String> {
+    let mut all = Vec::new();
+    if crawl.stopped {
+        all.push("stopped early: these are the results so far".to_owned());
+    }
+    if crawl.left_out > 0 {
+        all.push(format!(
+            "the limit on nodes was reached, and {} answers named further ones; allow more with --max-nodes",
+            crawl.left_out
+        ));
+    }
+    if crawl.unknown > 0 && !crawl.stopped {
+        all.push(format!(
+            "{} nodes were not asked, because too many in the same address group were dialled or dead",
+            crawl.unknown
+        ));
+    }
+    all
+}
+
+/// A duration with few digits.
+fn short(bound: Duration) -> String {
+    let micros = bound.as_micros() as f64;
+    match micros {
+        ..1e3 => format!("{micros:.0} us"),
+        ..1e6 => format!("{:.1} ms", micros / 1e3),
+        _ => format!("{:.1} s", micros / 1e6),
+    }
 }

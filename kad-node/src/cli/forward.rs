@@ -1,8 +1,8 @@
 //! `forward`: forwards local TCP ports to a peer, as `ssh -L` does.
 
-mod link;
 pub(super) mod request;
 pub(super) mod serve;
+mod shared_connection;
 pub(super) mod spec;
 
 use std::io;
@@ -22,15 +22,15 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use self::link::SharedConnection;
+use self::shared_connection::SharedConnection;
 use self::spec::{ForwardSpec, Target};
 use super::arguments::PeerArgs;
 use super::client::with_own_node;
 use super::connect::{dial, dialer};
 use super::invitation;
-use super::paths::PathLog;
+use super::output::{self, CommandResult, Failure, Output, eprint_line};
+use super::path_log::PathLog;
 use super::pipe::{LocalSocket, splice};
-use super::reply::{self, CommandResult, Failure, Output, eprint_line};
 use super::signals::Signals;
 
 /// TCP connections that are forwarded at a time: the limit on streams of a connection. The next one waits.
@@ -124,7 +124,7 @@ fn announce<'a>(id: NodeId, specs: impl Iterator<Item = &'a ForwardSpec>) {
         lines.push(format!("{local} is forwarded to {target} at {id}"));
     }
     let fields = json!({ "peer": id.to_string(), "forwards": forwards });
-    reply::print_item(&fields, lines.join("\n"));
+    output::print_item(&fields, lines.join("\n"));
 }
 
 struct Forwarder {

@@ -1,20 +1,25 @@
 //! `get`: fetches files.
 
-mod many;
-
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use clap::Args;
-use kad_node::files::{FetchOptions, Reference, ReferenceError};
+use futures::stream::{self, StreamExt as _};
+use kad_node::Node;
+use kad_node::files::{FetchOptions, FetchedFile, GetFileError, Reference, ReferenceError};
 use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::arguments::ClientArgs;
 use super::client::{with_kind_hint, with_node};
+use super::file_io::{Sink, Source, written_text};
+use super::format::with_expiry;
+use super::lists::{self, ItemReporter, Line};
+use super::output::{CommandResult, Failure, Output};
 use super::parse::parse_bytes;
-use super::reply::{CommandResult, Failure, Output, with_expiry};
-use super::streams::{Sink, Source};
-use super::transfer;
+use super::progress::Progress;
 
 #[derive(Debug, Args)]
 #[command(
@@ -63,13 +68,13 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
     let options = FetchOptions::default().max_bytes(args.max_bytes.unwrap_or(u64::MAX));
     let (client, output) = (&args.client, args.output.as_deref());
     if let (Some(list), Some(directory)) = (&args.list, output) {
-        return many::get_list(client, list, directory, options).await;
+        return get_list(client, list, directory, options).await;
     }
     let missing = || Failure::usage("the key is missing; give a KEY, or --list FILE");
     let file = read_reference(&args.name.ok_or_else(missing)?).await?;
     let sink = Sink::open(output)?;
     with_node(client, async |node| {
-        let fetched = match transfer::download(node, &file, options, sink).await {
+        let fetched = match download(node, &file, options, sink).await {
             Ok(fetched) => fetched,
             Err(failure) => return Err(with_kind_hint(node, file.key.to_bytes(), failure).await),
         };
@@ -81,8 +86,141 @@ pub(crate) async fn get(args: GetArgs) -> CommandResult {
             "requests": fetched.rpcs,
             "output": output.map(|path| path.display().to_string()),
         });
-        let text = transfer::written_text(output, fetched.bytes);
+        let text = written_text(output, fetched.bytes);
         Ok(Output::new(with_expiry(fields, fetched.expires), text))
+    })
+    .await
+}
+
+/// Fetches a file. A download to a regular file continues where the last attempt was interrupted.
+async fn download(
+    node: &Node,
+    file: &Reference,
+    options: FetchOptions,
+    mut sink: Sink,
+) -> Result<FetchedFile, Failure> {
+    let progress = Progress::bytes("fetching", None);
+    let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, done.total);
+    if let Some(path) = sink.path().map(Path::to_owned) {
+        // `Files::get_to` makes its own partial file.
+        drop(sink);
+        return Ok(node.files().get_to(file, path, options, report).await?);
+    }
+    let free = sink.free_space().unwrap_or(u64::MAX);
+    let bounded = options.max_bytes(options.max_bytes.min(free));
+    let fetched = node.files().get(file, &mut sink.writer, bounded, report).await;
+    let fetched = fetched.map_err(|error| match error {
+        GetFileError::TooLarge { bytes, .. } if bytes <= options.max_bytes => {
+            GetFileError::DiskFull { bytes, room: free }.into()
+        }
+        GetFileError::Write(error) => sink.failed(&error),
+        other => other.into(),
+    })?;
+    sink.finish().await?;
+    Ok(fetched)
+}
+
+/// Files that are fetched at a time. With their chunks, they use an eighth of the queries of an application.
+const MAX_FILES: usize = 4;
+
+/// The output directory. Dropping it removes the directories that it has created and that are still empty.
+struct OutputDirectory<'a> {
+    path: &'a Path,
+    /// `path` without symbolic links.
+    root: PathBuf,
+    created: RefCell<BTreeSet<PathBuf>>,
+}
+
+impl<'a> OutputDirectory<'a> {
+    fn new(path: &'a Path) -> io::Result<Self> {
+        let mut output = Self {
+            path,
+            root: PathBuf::new(),
+            created: RefCell::default(),
+        };
+        output.create(path)?;
+        output.root = fs::canonicalize(path)?;
+        Ok(output)
+    }
+
+    async fn fetch(
+        &self,
+        node: &Node,
+        file: &Reference,
+        path: &Path,
+        options: FetchOptions,
+    ) -> Result<FetchedFile, Failure> {
+        let created = self.create_parent(path);
+        created.map_err(|error| Failure::usage(format!("the file cannot be written: {error}")))?;
+        Ok(node.files().get_to(file, path, options, |_| ()).await?)
+    }
+
+    /// Creates the directory of a file. Refuses paths through a symbolic link that leads out of the output directory.
+    fn create_parent(&self, file: &Path) -> io::Result<()> {
+        let existing = file.ancestors().find(|path| path.exists()).unwrap_or(self.path);
+        if !fs::canonicalize(existing)?.starts_with(&self.root) {
+            return Err(io::Error::other(format!(
+                "{} is a link that leads out of {}",
+                existing.display(),
+                self.path.display()
+            )));
+        }
+        file.parent().map_or(Ok(()), |parent| self.create(parent))
+    }
+
+    fn create(&self, directory: &Path) -> io::Result<()> {
+        let missing = directory.ancestors().take_while(|directory| !directory.exists());
+        self.created.borrow_mut().extend(missing.map(Path::to_owned));
+        fs::create_dir_all(directory)
+    }
+}
+
+impl Drop for OutputDirectory<'_> {
+    fn drop(&mut self) {
+        for directory in self.created.get_mut().iter().rev() {
+            // This fails unless the directory is empty.
+            let _ = fs::remove_dir(directory);
+        }
+    }
+}
+
+/// Fetches the files of a list, and reports each.
+async fn get_list(
+    client: &ClientArgs,
+    list: &Path,
+    directory: &Path,
+    options: FetchOptions,
+) -> CommandResult {
+    let lines = lists::read(list, lists::parse_download).await?;
+    lists::check_paths(list, &lines)?;
+    let output = OutputDirectory::new(directory).map_err(|error| {
+        let name = directory.display();
+        Failure::usage(format!(
+            "{name} cannot be created: {error}; give another directory with -o"
+        ))
+    })?;
+    with_node(client, async |node| {
+        let mut reporter = ItemReporter::new("fetching", lines.len());
+        let fetching = stream::iter(&lines).map(async |Line { item, .. }| {
+            let path = directory.join(&item.path);
+            let fetched = output.fetch(node, &item.file, &path, options).await;
+            (item.file.key.to_string(), path, fetched)
+        });
+        let mut fetching = fetching.buffer_unordered(MAX_FILES);
+        while let Some((key, path, fetched)) = fetching.next().await {
+            let name = path.display().to_string();
+            let mut fields = json!({ "key": key, "output": name });
+            match fetched {
+                Ok(fetched) => {
+                    fields["bytes"] = json!(fetched.bytes);
+                    fields["chunks"] = json!(fetched.chunks);
+                    fields["restored"] = json!(fetched.restored);
+                    reporter.success(&with_expiry(fields, fetched.expires), lists::line(&key, &path));
+                }
+                Err(failure) => reporter.failure(fields, &name, &failure),
+            }
+        }
+        reporter.finish(json!({}), "files", "fetched")
     })
     .await
 }

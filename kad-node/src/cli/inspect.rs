@@ -11,10 +11,10 @@ use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
 use super::client::{self, client, with_kind_hint, with_node};
+use super::format::{addresses, contact_json, contact_list, millis, table};
 use super::key::client_key;
-use super::parse::{millis, parse_key, parse_node_id};
-use super::reply::{CommandResult, Failure, Output, table};
-use super::stored::{addresses, contact_json, contact_list};
+use super::output::{CommandResult, Failure, Output};
+use super::parse::{parse_key, parse_node_id};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node find-node ID --bootstrap 192.0.2.7:4000")]

@@ -10,8 +10,8 @@ use kad_core::{Key, Keypair, NodeId};
 use zeroize::Zeroizing;
 
 use super::key::client_key;
+use super::output::Failure;
 use super::parse::parse_node_id;
-use super::reply::Failure;
 
 /// The id of a peer to connect to, and the key that it admits, if the id came in an invitation.
 #[derive(Debug, Clone)]

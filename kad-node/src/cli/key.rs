@@ -7,7 +7,7 @@ use kad_core::Keypair;
 use kad_node::identity;
 use serde_json::json;
 
-use super::reply::{CommandResult, Failure, Output, eprint_line};
+use super::output::{CommandResult, Failure, Output, eprint_line};
 
 const DEFAULT_FILE: &str = "kad.key";
 

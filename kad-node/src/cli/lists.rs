@@ -16,10 +16,10 @@ use kad_node::files::Reference;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
+use super::file_io::Source;
+use super::output::{self, CommandResult, Failure, Output};
 use super::parse::parse_key;
 use super::progress::Progress;
-use super::reply::{self, CommandResult, Failure, Output};
-use super::streams::Source;
 use super::untrusted::{Untrusted, unescape};
 
 /// Limit on a list in bytes: half a million file names, or almost a million keys.
@@ -203,7 +203,7 @@ impl ItemReporter {
 
     pub(crate) fn success(&mut self, fields: &Value, text: impl AsRef<[u8]>) {
         if !self.only_failures {
-            self.progress.suspend(|| reply::print_item(fields, text));
+            self.progress.suspend(|| output::print_item(fields, text));
         }
         self.count();
     }
@@ -211,9 +211,9 @@ impl ItemReporter {
     /// Reports a failure. Text goes to standard error, so that standard output is a list of the items that succeeded.
     pub(crate) fn failure(&mut self, mut fields: Value, name: &str, reason: &Failure) {
         fields["error"] = json!(reason.message);
-        self.progress.suspend(|| match reply::is_json() {
-            true => reply::print_line(fields.to_string()),
-            false => reply::eprint_line(&format!("{name}: {}", reason.message)),
+        self.progress.suspend(|| match output::is_json() {
+            true => output::print_line(fields.to_string()),
+            false => output::eprint_line(&format!("{name}: {}", reason.message)),
         });
         self.failed += 1;
         self.count();

@@ -7,7 +7,7 @@ use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGua
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
 
-use super::reply::{Failure, GlobalFlags, flags};
+use super::output::{Failure, GlobalFlags, flags};
 
 /// Lines in the queue of the log, some 16 MiB. Further ones are lost.
 const MAX_LOG_LINES: usize = 65_536;

@@ -12,11 +12,10 @@ use serde_json::json;
 
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
 use super::client::with_node;
+use super::file_io::{Sink, Source, written_text};
+use super::format::{stored_json, stored_text, with_expiry};
+use super::output::{self, CommandResult, Failure, Output};
 use super::parse::{parse_public_key, parse_short};
-use super::reply::{self, CommandResult, Failure, Output, with_expiry};
-use super::stored::{stored_json, stored_text};
-use super::streams::{Sink, Source};
-use super::transfer::written_text;
 
 /// A record to write.
 #[derive(Debug, Args)]
@@ -106,7 +105,7 @@ pub(crate) async fn delete(args: DeleteArgs) -> CommandResult {
     with_node(&own.client, async |node| {
         let stored = node.delete_mutable(&owner, own.salt.as_bytes(), options).await?;
         if stored.seq == 1 {
-            reply::eprint_line("there was no such record; check --salt and --sign-with");
+            output::eprint_line("there was no such record; check --salt and --sign-with");
         }
         Ok(stored_output(&owner, &own.salt, &stored))
     })

@@ -1,9 +1,9 @@
-//! Reads arguments, and formats dates and durations.
+//! Value parsers for arguments.
 
 use std::net::SocketAddr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use kad_core::{Key, NodeId, PublicKey, UnixTime};
+use kad_core::{Key, NodeId, PublicKey};
 use kad_node::Protocol;
 
 pub(crate) fn parse_listen(text: &str) -> Result<SocketAddr, String> {
@@ -71,39 +71,6 @@ pub(crate) fn parse_public_key(text: &str) -> Result<PublicKey, String> {
         .map_err(|e| format!("{e}, as 'kad-node key show' prints for a public key"))
 }
 
-/// A date in UTC as in RFC 3339, or seconds after the year 9999, which humantime cannot format.
-pub(crate) fn date(time: UnixTime) -> String {
-    /// The last second of the year 9999.
-    const LAST: u64 = 253_402_300_799;
-    match time.as_secs() {
-        secs @ ..=LAST => {
-            humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(secs)).to_string()
-        }
-        secs => format!("{secs} seconds after 1970"),
-    }
-}
-
-/// A date in UTC, and the time until then.
-pub(crate) fn until(time: UnixTime) -> String {
-    let left = Duration::from_secs(time.secs_since(UnixTime::system()));
-    let date = date(time).replace('T', " ").replace('Z', " UTC");
-    format!("{date} (in {})", humantime::format_duration(left))
-}
-
-/// Milliseconds, rounded to microseconds.
-pub(crate) fn millis(time: Duration) -> f64 {
-    round(time.as_secs_f64() * 1e3)
-}
-
-/// A number rounded to three decimals.
-pub(crate) fn round(value: f64) -> f64 {
-    (value * 1e3).round() / 1e3
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,11 +90,5 @@ mod tests {
         let key = "ab".repeat(32);
         assert_eq!(parse_key(&format!("{key}#{}", "5e".repeat(32))), parse_key(&key));
         assert!(parse_key(&key).is_ok() && parse_key(&format!("#{key}")).is_err());
-    }
-
-    #[test]
-    fn dates_are_in_utc_and_never_panic() {
-        assert_eq!(date(UnixTime::from_secs(1_000_000_000)), "2001-09-09T01:46:40Z");
-        assert!(date(UnixTime::from_secs(u64::MAX)).contains("seconds"));
     }
 }

@@ -12,8 +12,8 @@ use kad_node::files::pinned::{MAX_PINNED, PinError};
 use super::arguments::NetworkArgs;
 use super::control::{ControlClient, NodeArgs, Request};
 use super::lists::KeysArgs;
+use super::output::{self, CommandResult};
 use super::parse::parse_key;
-use super::reply::{self, CommandResult};
 use super::run;
 
 #[derive(Debug, Subcommand)]
@@ -51,7 +51,7 @@ pub(crate) async fn add(args: AddArgs) -> CommandResult {
         match ControlClient::connect(&data).await {
             Ok(mut node) => {
                 if args.run.has_node_options() {
-                    reply::eprint_line(
+                    output::eprint_line(
                         "the running node keeps its options; to change them, stop it and start it with 'kad-node run'",
                     );
                 }

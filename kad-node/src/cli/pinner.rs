@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio::sync::Notify;
 
 use self::schedule::{Outcome, Schedule};
-use super::reply::{self, Failure};
+use super::output::{self, Failure};
 
 /// Files that are checked at a time. With their chunks, they use an eighth of the queries of an application.
 const MAX_FILES: usize = 4;
@@ -137,5 +137,5 @@ fn report(file: &RepairedFile) {
         "stored": file.repair.stored,
     });
     let text = format!("pinned   {key} ({records} records, {bytes} bytes)");
-    reply::print_item(&fields, text);
+    output::print_item(&fields, text);
 }

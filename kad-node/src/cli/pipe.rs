@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::confirmed::{REASON_TIMEOUT, Streams};
-use super::paths::PathLog;
-use super::reply::Failure;
+use super::output::Failure;
+use super::path_log::PathLog;
 
 /// Size of a read in bytes.
 const BUFFER_SIZE: usize = 64 * 1024;

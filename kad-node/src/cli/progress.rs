@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::reply::is_quiet;
+use super::output::is_quiet;
 
 /// Interval of the animation of a spinner.
 const TICK: Duration = Duration::from_millis(120);

@@ -1,18 +1,23 @@
 //! `provide` and `providers`: announces and finds the nodes that can provide the content of a key.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use clap::Args;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 use kad_core::{Key, Keypair};
 use kad_net::quic::QuicAddress;
 use kad_node::{KeyOutcome, Node, PutOptions, Stored};
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
-use super::client::with_node;
+use super::client::{dht_client, with_node, with_own_node};
+use super::format::{addresses, hex, stored_json, stored_text, table, until, with_expiry};
 use super::lists::{ItemReporter, KeysArgs};
-use super::parse::{hex, parse_key, parse_short, until};
-use super::reply::{CommandResult, Failure, Output, table, with_expiry};
-use super::stored::{addresses, stored_json, stored_text};
+use super::output::{CommandResult, Failure, Output};
+use super::parse::{parse_key, parse_short};
+use super::signals::Signals;
 use super::untrusted::Untrusted;
 
 #[derive(Debug, Args)]
@@ -36,7 +41,7 @@ pub(crate) struct ProvideArgs {
     withdraw: bool,
     /// Keep running, renew the announcement, and withdraw it at the end
     #[arg(long)]
-    pub(super) stay: bool,
+    pub(crate) stay: bool,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -48,16 +53,16 @@ fn parse_payload(text: &str) -> Result<String, String> {
 }
 
 /// The announcement of one or more keys.
-pub(super) struct Announcement {
-    pub(super) provider: Keypair,
-    pub(super) keys: Vec<Key>,
-    pub(super) payload: String,
-    pub(super) options: PutOptions,
+struct Announcement {
+    provider: Keypair,
+    keys: Vec<Key>,
+    payload: String,
+    options: PutOptions,
 }
 
 impl ProvideArgs {
     /// Reads the files that the arguments name.
-    pub(super) async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
+    async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
         let announcement = Announcement {
             provider: self.signer.keypair()?,
             keys: self.keys.read().await?,
@@ -107,7 +112,7 @@ impl Announcement {
         Ok(Output::new(fields, text))
     }
 
-    pub(super) async fn announce(
+    async fn announce(
         &self,
         node: &Node,
         keys: Vec<Key>,
@@ -118,7 +123,7 @@ impl Announcement {
         Ok(announcing.await.map(drop)?)
     }
 
-    pub(super) async fn withdraw(
+    async fn withdraw(
         &self,
         node: &Node,
         report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
@@ -128,7 +133,7 @@ impl Announcement {
     }
 }
 
-pub(super) fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) {
+fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) {
     let key = result.key.to_string();
     let fields = json!({ "key": key });
     match result.outcome {
@@ -187,4 +192,56 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
         Ok(Output::new(fields, table.trim_fmt()))
     })
     .await
+}
+
+/// Delay until failed announcements are repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
+    let mut signals = Signals::new()?;
+    let (announcement, client) = args.read().await?;
+    with_own_node(dht_client(&client.settings().await?)?, async |node| {
+        tokio::select! {
+            failed = renew(node, &announcement) => return Err(failed),
+            _ = signals.recv() => {}
+        }
+        let mut reporter = ItemReporter::new("withdrawing", announcement.keys.len());
+        reporter.only_failures = true;
+        let withdrawing = announcement.withdraw(node, |result| report(&mut reporter, result));
+        signals.interruptible(withdrawing).await?;
+        reporter.finish(json!({ "withdrawn": true }), "keys", "withdrawn")
+    })
+    .await
+}
+
+/// Announces all keys twice per lifetime, and failed ones more often. Returns only if the node stops.
+async fn renew(node: &Node, announcement: &Announcement) -> Failure {
+    let interval = announcement.options.ttl / 2;
+    let mut next = Instant::now();
+    let mut failed: BTreeSet<Key> = BTreeSet::new();
+    let mut is_first = true;
+    loop {
+        let now = Instant::now();
+        let mut keys = Vec::from_iter(std::mem::take(&mut failed));
+        if now >= next {
+            next = now + interval;
+            keys.clone_from(&announcement.keys);
+        }
+        let mut reporter = ItemReporter::new("announcing", keys.len());
+        reporter.only_failures = !is_first;
+        is_first = false;
+        let announcing = announcement.announce(node, keys, |result| {
+            if result.outcome.is_err() {
+                failed.insert(result.key);
+            }
+            report(&mut reporter, result);
+        });
+        if let Err(failure) = announcing.await {
+            return failure;
+        }
+        tracing::info!(keys = announcement.keys.len(), failed = failed.len(), "announced");
+        drop(reporter);
+        let retry = (!failed.is_empty()).then(|| Instant::now() + RETRY_DELAY);
+        sleep_until(retry.map_or(next, |retry| retry.min(next))).await;
+    }
 }

@@ -1,28 +1,27 @@
 //! `put`: stores files.
 
-mod many;
-
 use std::fmt;
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::{ReplicaClass, UnixTime};
 use kad_net::quic::QuicAddress;
-use kad_node::files::{Code, CodeError, DEFAULT_CODE, FileOptions, StoredFile};
-use serde_json::json;
+use kad_node::files::{
+    Code, CodeError, DEFAULT_CODE, FileOptions, PutFileError, StoredFile, tree::MAX_CHUNK,
+};
+use kad_node::{Node, NodeError, RecordError};
+use serde_json::{Value, json};
 
 use super::arguments::{ClientArgs, StoreArgs};
 use super::client::with_node;
-use super::lists::ItemReporter;
-use super::parse::until;
+use super::file_io::Source;
+use super::format::{contact_json, replicas, until, with_expiry};
+use super::lists::{self, ItemReporter, Line};
+use super::output::{self, CommandResult, Failure, Output};
 use super::progress::Progress;
-use super::reply::{self, CommandResult, Output, with_expiry};
-use super::stored::{contact_json, replicas};
-use super::streams::Source;
-use super::transfer;
 
 #[derive(Debug, Args)]
 #[command(
@@ -99,24 +98,22 @@ pub(crate) async fn put(args: PutArgs) -> CommandResult {
         let source = Source::open(file).await?;
         return with_node(&args.client, async |node| {
             let progress = Progress::bytes("storing", source.size());
-            Ok(stored_output(
-                &transfer::upload(node, source, options, &progress).await?,
-            ))
+            Ok(stored_output(&upload(node, source, options, &progress).await?))
         })
         .await;
     }
-    let files = many::files_to_store(args.files, args.list.as_deref()).await?;
+    let files = files_to_store(args.files, args.list.as_deref()).await?;
     with_node(&args.client, async |node| {
         let mut reporter = ItemReporter::new("storing", files.len());
         let expires = until(UnixTime::system() + options.put.ttl);
-        many::put_files(node, files, options, &mut reporter).await?;
+        put_files(node, files, options, &mut reporter).await?;
         let summary = reporter.finish(json!({}), "files", "stored")?;
         // Standard output is a list for other commands.
         if std::io::stderr().is_terminal() {
             if !options.encrypt {
-                reply::notice(UNENCRYPTED_NOTICE);
+                output::notice(UNENCRYPTED_NOTICE);
             }
-            reply::notice(&format!(
+            output::notice(&format!(
                 "the files expire {expires}; 'kad-node pin add --list' has a node renew them"
             ));
         }
@@ -162,4 +159,150 @@ fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
     };
     lines.push(replicas(stored.expires, &copies, holders));
     Output::new(with_expiry(fields, stored.expires), lines.join("\n"))
+}
+
+/// Stores the content of a source.
+async fn upload(
+    node: &Node,
+    mut source: Source,
+    options: FileOptions,
+    progress: &Progress,
+) -> Result<StoredFile<QuicAddress>, Failure> {
+    let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, None);
+    let stored = node.files().put(source.reader(), options, report).await;
+    let stored = stored.inspect(|stored| source.warn_if_changed(stored.bytes));
+    stored.map_err(|error| match error {
+        PutFileError::Read(error) => source.failed(&error),
+        // The fault is in the options, not in this chunk.
+        PutFileError::Chunk {
+            source: source @ NodeError::Record(RecordError::BadLifetime),
+            ..
+        } => source.into(),
+        PutFileError::Chunk { ref source, .. }
+        | PutFileError::Parity { ref source, .. }
+        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error),
+        other => Failure::usage(other),
+    })
+}
+
+/// Small files that are held in memory and stored together.
+const MAX_SMALL: usize = 4096;
+
+/// Limit on their total size in bytes: 250 files of the largest size.
+const MAX_SMALL_BYTES: usize = 16 << 20;
+
+/// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
+async fn files_to_store(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Vec<PathBuf>, Failure> {
+    let Some(list) = list else {
+        for name in &names {
+            check(name).await?;
+        }
+        return Ok(names);
+    };
+    let lines = lists::read(list, |line| Ok(lists::name(line))).await?;
+    for Line { number, item } in &lines {
+        let located = |reason| Failure::usage(format!("line {number} of {}: {reason}", list.display()));
+        check(item).await.map_err(|failure| located(failure.message))?;
+    }
+    Ok(lines.into_iter().map(|line| line.item).collect())
+}
+
+/// Checks that a file can be opened. Pipes are not opened, because their writers would lose data.
+async fn check(name: &Path) -> Result<(), Failure> {
+    if name == Path::new("-") {
+        return Err(Failure::usage(
+            "standard input (-) can only be stored alone; give names of files",
+        ));
+    }
+    match tokio::fs::metadata(name).await {
+        Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Ok(()),
+        _ => Source::open(name).await.map(drop),
+    }
+}
+
+/// Stores files, and reports each. Sizes are known only after reading: pipes and files in `/proc` have none, and others
+/// may grow.
+async fn put_files(
+    node: &Node,
+    files: Vec<PathBuf>,
+    options: FileOptions,
+    reporter: &mut ItemReporter,
+) -> Result<(), Failure> {
+    // An encrypted file has an index node, so that it is never a single record.
+    let limit = match options.encrypt {
+        true => 0,
+        false => (MAX_CHUNK as usize).min(node.rules().max_value),
+    };
+    let (mut small, mut bytes) = (Vec::new(), 0);
+    for name in files {
+        let read = match Source::open(&name).await {
+            Ok(mut source) => source.read_small(limit).await.map(|value| (source, value)),
+            Err(failure) => Err(failure),
+        };
+        match read {
+            Ok((source, Some(value))) if !options.encrypt => {
+                source.warn_if_changed(value.len() as u64);
+                bytes += value.len();
+                small.push((name, value));
+            }
+            Ok((source, _)) => match upload(node, source, options, &Progress::hidden()).await {
+                Ok(stored) => {
+                    let reference = stored.reference().reveal();
+                    let fields = fields(&name, &reference, stored.bytes, stored.chunks, stored.copies_min);
+                    reporter.success(
+                        &with_expiry(fields, stored.expires),
+                        lists::line(&reference, &name),
+                    );
+                }
+                Err(failure) => failed(reporter, &name, &failure),
+            },
+            Err(failure) => failed(reporter, &name, &failure),
+        }
+        if small.len() == MAX_SMALL || bytes > MAX_SMALL_BYTES {
+            put_small(node, std::mem::take(&mut small), options, reporter).await?;
+            bytes = 0;
+        }
+    }
+    put_small(node, small, options, reporter).await
+}
+
+/// Stores files of one record each.
+async fn put_small(
+    node: &Node,
+    small: Vec<(PathBuf, Vec<u8>)>,
+    options: FileOptions,
+    reporter: &mut ItemReporter,
+) -> Result<(), Failure> {
+    let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
+    let sizes: Vec<usize> = values.iter().map(Vec::len).collect();
+    let putting = node.put_many(values, options.put, |result| {
+        let (name, size) = (&names[result.position as usize], sizes[result.position as usize]);
+        match result.outcome {
+            Ok(stored) => {
+                let key = stored.key.to_string();
+                let fields = fields(name, &key, size as u64, 1, stored.copies());
+                reporter.success(&with_expiry(fields, stored.expires), lists::line(&key, name));
+            }
+            Err(error) => failed(reporter, name, &error.into()),
+        }
+    });
+    putting.await?;
+    Ok(())
+}
+
+fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
+    let name = name.display().to_string();
+    reporter.failure(json!({ "file": name }), &name, failure);
+}
+
+fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) -> Value {
+    json!({
+        "file": name.display().to_string(),
+        "key": reference.split('#').next(),
+        "reference": reference,
+        "encrypted": reference.contains('#'),
+        "bytes": bytes,
+        "chunks": chunks,
+        "copies": copies,
+    })
 }

@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::arguments::ClientArgs;
 use super::client::{with_kind_hint, with_node};
+use super::output::{CommandResult, Output};
 use super::parse::{parse_bytes, parse_duration, parse_key};
 use super::progress::Progress;
-use super::reply::{CommandResult, Output};
 
 /// Default of `--max-bytes`: 100 GB take some hours at 10 MB/s.
 const MAX_BYTES: u64 = 100_000_000_000;

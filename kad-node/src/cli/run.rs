@@ -25,9 +25,9 @@ use super::control::given_directory;
 use super::forward::serve::ForwardPolicy;
 use super::key::read_key;
 use super::log::{Log, LogFormat};
+use super::output::{self, CommandResult, Failure, Output};
 use super::parse::{parse_duration, parse_listen};
 use super::pinner::Pinner;
-use super::reply::{self, CommandResult, Failure, Output};
 use super::signals::{Signals, catch_signal};
 use super::status::RunningNode;
 
@@ -233,7 +233,7 @@ async fn report(running: RunningNode, every: Duration) {
         let Ok(status) = running.status().await else {
             return;
         };
-        reply::print_item(&json!({ "report": status.json }), status.text);
+        output::print_item(&json!({ "report": status.json }), status.text);
     }
 }
 
@@ -311,7 +311,7 @@ async fn reload(node: Node, deny: Option<PathBuf>, mut hangup: Signal) {
             Err(error) => {
                 tracing::warn!(
                     "{}; the previous list stays in effect",
-                    reply::error_chain(&error)
+                    output::error_chain(&error)
                 );
                 continue;
             }
@@ -341,6 +341,6 @@ mod tests {
         let failure = wait_for_stop(&node, tokio::time::sleep(Duration::from_secs(60)))
             .await
             .unwrap_err();
-        assert_eq!(failure.code, reply::EXIT_FAILURE);
+        assert_eq!(failure.code, output::EXIT_FAILURE);
     }
 }

@@ -9,8 +9,8 @@ use kad_net::nat::candidates::CandidateKind;
 use kad_node::{JoinError, JoinState, Node, NodeError, PeerRecord, Role, RoleChoice};
 use serde_json::json;
 
-use super::reply::Output;
-use super::stored::{addresses, contact_list};
+use super::format::{addresses, contact_list};
+use super::output::Output;
 
 /// Free space below which a disk counts as nearly full: this, or a twentieth of a smaller disk.
 const MIN_FREE_BYTES: u64 = 1_000_000_000;

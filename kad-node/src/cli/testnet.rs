@@ -17,9 +17,9 @@ use kad_node::files::{self, FetchOptions, FileOptions};
 use serde_json::json;
 
 use self::load::Summary;
-use super::parse::millis;
+use super::format::millis;
+use super::output::{self, CommandResult, Failure, Output};
 use super::progress::Progress;
-use super::reply::{self, CommandResult, Failure, Output};
 use super::signals::Signals;
 
 /// Each node needs a socket, some tasks and up to 20 MB of memory.
@@ -92,10 +92,10 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
         output.print();
         let (network, peer) = (network_name(), first_address(&nodes));
         let join = format!("--network {network} --bootstrap {peer}");
-        reply::eprint_line("The network is running. In another terminal:");
-        reply::eprint_line(&format!("  kad-node put FILE {join}"));
-        reply::eprint_line(&format!("  kad-node get {key} {join} -o copy"));
-        reply::eprint_line("Press Ctrl-C to stop it.");
+        output::eprint_line("The network is running. In another terminal:");
+        output::eprint_line(&format!("  kad-node put FILE {join}"));
+        output::eprint_line(&format!("  kad-node get {key} {join} -o copy"));
+        output::eprint_line("Press Ctrl-C to stop it.");
         signals.recv().await;
     }
     join_all(nodes.iter().map(Node::shutdown)).await;
@@ -205,8 +205,8 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, Str
 
 /// Prints a step of the demo.
 fn print_step(text: &str) {
-    if !reply::is_quiet() {
-        reply::print_line(text);
+    if !output::is_quiet() {
+        output::print_line(text);
     }
 }
 

@@ -10,9 +10,10 @@ use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
 use super::client::{dht_client, with_own_node};
+use super::format::{date, hex, until};
 use super::mutable::RecordArgs;
-use super::parse::{date, hex, parse_count, parse_duration, until};
-use super::reply::{self, CommandResult, Failure, Output};
+use super::output::{self, CommandResult, Failure, Output};
+use super::parse::{parse_count, parse_duration};
 use super::untrusted::Untrusted;
 
 /// Characters of a value that are printed without `--json`.
@@ -63,7 +64,7 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
             Some(Ok(change)) => {
                 is_failing = false;
                 changes += 1;
-                reply::try_print_line(match reply::is_json() {
+                output::try_print_line(match output::is_json() {
                     true => fields(&change).to_string(),
                     false => text(&change),
                 })?;
@@ -71,7 +72,7 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
             // Only the first of several errors in a row is printed.
             Some(Err(error)) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    reply::eprint_line(&format!("{error}; trying again"));
+                    output::eprint_line(&format!("{error}; trying again"));
                 }
             }
             None => break,

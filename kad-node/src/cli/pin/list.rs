@@ -13,9 +13,9 @@ use serde_json::json;
 use crate::cli::arguments::JoinArgs;
 use crate::cli::client::{dht_client, with_own_node};
 use crate::cli::control::{ControlClient, NodeArgs, Request};
-use crate::cli::parse::{date, until};
+use crate::cli::format::{date, table, until};
+use crate::cli::output::{self, CommandResult, Failure, Output};
 use crate::cli::progress::Progress;
-use crate::cli::reply::{self, CommandResult, Failure, Output};
 
 /// Records whose replicas are counted at a time: a sixteenth of the queries of an application.
 const MAX_CENSUSES: usize = 16;
@@ -63,7 +63,7 @@ pub(crate) async fn list(args: ListArgs) -> CommandResult {
         };
         if let Err(failure) = counted.await {
             let reason = failure.message;
-            reply::eprint_line(&format!("warning: replicas are not counted: {reason}"));
+            output::eprint_line(&format!("warning: replicas are not counted: {reason}"));
         }
     }
     let text = pinned.to_string();
@@ -272,7 +272,7 @@ impl PinKind {
 impl fmt::Display for PinList {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replicas = "replicas (min / median / max)";
-        let mut table = reply::table(&["key", "what", "bytes", "records", "expires", replicas]);
+        let mut table = table(&["key", "what", "bytes", "records", "expires", replicas]);
         for row in &self.pinned {
             let records = match row.missing {
                 0 => row.records.to_string(),

@@ -21,8 +21,8 @@ use tokio::time::timeout;
 
 use super::{LocalIo, PipeError, copy_both};
 use crate::cli::forward::request::{self, read_response, respond};
-use crate::cli::paths::PathLog;
-use crate::cli::reply::Failure;
+use crate::cli::output::Failure;
+use crate::cli::path_log::PathLog;
 
 /// First bytes of the two streams.
 const DATA: u8 = 0;

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::cli::bootstrap::MAINLINE_PREFIX;
 use crate::cli::config::{Role, Settings, given_or};
-use crate::cli::reply;
+use crate::cli::output;
 use crate::cli::status::role_name;
 
 pub(super) fn announce(node: &Node, settings: &Settings) {
@@ -43,7 +43,7 @@ pub(super) fn announce(node: &Node, settings: &Settings) {
         text += &format!("\njoin it  --bootstrap {bootstrap}");
         fields["bootstrap"] = bootstrap.into();
     }
-    reply::print_item(&fields, text);
+    output::print_item(&fields, text);
 }
 
 /// The addresses of this machine at which other machines may reach it.

@@ -14,11 +14,11 @@ use tokio::time::timeout;
 
 use crate::cli::arguments::{Membership, NetworkArgs};
 use crate::cli::control::{NEW_SOCKET, Request, SOCKET, read_line, write_line};
+use crate::cli::output::{CommandResult, Failure, Output};
 use crate::cli::parse::parse_key;
 use crate::cli::pin::list::{PinList, unpinned};
 use crate::cli::pinner::Pinner;
 use crate::cli::proxy;
-use crate::cli::reply::{CommandResult, Failure, Output};
 use crate::cli::status::RunningNode;
 
 /// Limit on a request in bytes: twice the longest list of keys.

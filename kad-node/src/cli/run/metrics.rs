@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::cli::reply::Failure;
+use crate::cli::output::Failure;
 use crate::cli::status::{Disk, RunningNode, problems};
 
 /// Requests that are answered at a time; further connections wait.

@@ -10,7 +10,7 @@ use kad_core::{Key, NodeId, Parameters, ReplicaClass};
 use kad_node::{Node, PutOptions};
 use serde::Serialize;
 
-use crate::cli::parse::millis;
+use crate::cli::format::millis;
 
 /// Puts and gets in flight.
 const CONCURRENCY: usize = 32;

@@ -6,8 +6,6 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use comfy_table::{Table, presets};
-use kad_core::UnixTime;
 use kad_net::quic;
 use kad_node::files::GetFileError;
 use kad_node::identity::KeyFileError;
@@ -16,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
 
-use super::parse::date;
 use super::untrusted::Untrusted;
 
 /// Exit status: not found, too few replicas, or no answer.
@@ -173,23 +170,6 @@ pub(crate) fn eprint_line(text: &str) {
 /// Prints an object to standard error, as one line.
 pub(crate) fn eprint_json(fields: &Value) {
     let _ = writeln!(io::stderr(), "{fields}");
-}
-
-/// A table without borders.
-pub(crate) fn table(head: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    if !head.is_empty() {
-        table.set_header(head);
-    }
-    table
-}
-
-/// Adds the fields `expires` and `expires_unix`.
-pub(crate) fn with_expiry(mut fields: Value, expires: UnixTime) -> Value {
-    fields["expires"] = date(expires).into();
-    fields["expires_unix"] = expires.as_secs().into();
-    fields
 }
 
 fn exit_status(signal: SignalKind) -> u8 {

@@ -12,7 +12,7 @@ use tempfile::NamedTempFile;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::reply::{self, Failure};
+use super::output::{self, Failure};
 
 /// A file to read, or standard input.
 pub(crate) struct Source {
@@ -88,7 +88,7 @@ impl Source {
     /// Warns if a file changed while it was read, so that a mixture of its old and new content may have been stored.
     pub(crate) fn warn_if_changed(&self, bytes: u64) {
         if self.has_changed(bytes) {
-            reply::eprint_line(&format!(
+            output::eprint_line(&format!(
                 "warning: {} changed while it was read: {bytes} bytes were stored; store it again once it is complete",
                 self.name
             ));
@@ -126,7 +126,7 @@ impl Sink {
     /// it is standard output, where JSON would mix with the data.
     pub(crate) fn open(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
-            if reply::is_json() {
+            if output::is_json() {
                 return Err(Failure::usage(
                     "with --json, standard output has the JSON object; give a file for the data with -o FILE",
                 ));
@@ -213,6 +213,14 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
         "{} cannot be written: {error}; give another file with -o",
         path.display()
     ))
+}
+
+/// Reports data that was written to a file; empty for standard output.
+pub(crate) fn written_text(output: Option<&Path>, bytes: u64) -> String {
+    let output = output.filter(|path| *path != Path::new("-"));
+    output.map_or_else(String::new, |path| {
+        format!("{bytes} bytes written to {}", path.display())
+    })
 }
 
 #[cfg(test)]
