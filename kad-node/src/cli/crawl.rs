@@ -15,6 +15,14 @@ use super::parse::parse_count;
 use super::progress::Progress;
 use super::signals::Signals;
 
+/// Address groups in the table; the JSON has all that the crawl reports.
+const SHOWN_GROUPS: usize = 5;
+
+/// Width of the longest bar of the histogram, in characters.
+const BAR_WIDTH: usize = 40;
+
+const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
+
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  kad-node crawl --bootstrap 192.0.2.7:4000\n  \
                   kad-node crawl --bootstrap 192.0.2.7:4000 --json\n\n\
@@ -58,14 +66,6 @@ pub(crate) async fn execute(args: Args) -> CommandResult {
     })
     .await
 }
-
-/// Address groups in the table; the JSON has all that the crawl reports.
-const SHOWN_GROUPS: usize = 5;
-
-/// Width of the longest bar of the histogram, in characters.
-const BAR_WIDTH: usize = 40;
-
-const QUANTILES: [(&str, f64); 4] = [("p10", 0.10), ("p50", 0.50), ("p90", 0.90), ("p99", 0.99)];
 
 fn report_json(crawl: &Crawl) -> Value {
     let mut latency = json!({ "nodes": crawl.latency.nodes() });

@@ -21,6 +21,12 @@ use super::output::{CommandResult, Failure, Output};
 use super::parse::parse_bytes;
 use super::progress::Progress;
 
+/// Limit on a key from standard input: 129 characters, and white space.
+const MAX_REFERENCE: usize = 256;
+
+/// Files that are fetched at a time. With their chunks, they use an eighth of the queries of an application.
+const MAX_FILES: usize = 4;
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node get --bootstrap 192.0.2.7:4000 KEY -o notes.txt\n  \
@@ -47,9 +53,6 @@ pub(crate) struct GetArgs {
     #[command(flatten)]
     client: ClientArgs,
 }
-
-/// Limit on a key from standard input: 129 characters, and white space.
-const MAX_REFERENCE: usize = 256;
 
 /// Reads the KEY argument. This is no value parser, because clap repeats invalid arguments in its errors, and this one
 /// may contain a secret.
@@ -119,9 +122,6 @@ async fn download(
     sink.finish().await?;
     Ok(fetched)
 }
-
-/// Files that are fetched at a time. With their chunks, they use an eighth of the queries of an application.
-const MAX_FILES: usize = 4;
 
 /// The output directory. Dropping it removes the directories that it has created and that are still empty.
 struct OutputDirectory<'a> {

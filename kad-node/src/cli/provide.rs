@@ -20,6 +20,9 @@ use super::parse::{parse_key, parse_short};
 use super::signals::Signals;
 use super::untrusted::Untrusted;
 
+/// Delay until failed announcements are repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node provide KEY --sign-with mine.key --payload https://example.org/it --bootstrap 192.0.2.7:4000\n  \
@@ -193,9 +196,6 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
     })
     .await
 }
-
-/// Delay until failed announcements are repeated.
-const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
     let mut signals = Signals::new()?;

@@ -23,6 +23,14 @@ use super::lists::{self, ItemReporter, Line};
 use super::output::{self, CommandResult, Failure, Output};
 use super::progress::Progress;
 
+/// Small files that are held in memory and stored together.
+const MAX_SMALL: usize = 4096;
+
+/// Limit on their total size in bytes: 250 files of the largest size.
+const MAX_SMALL_BYTES: usize = 16 << 20;
+
+const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kad-node put --bootstrap 192.0.2.7:4000 notes.txt\n  \
@@ -80,8 +88,6 @@ impl fmt::Display for Parity {
         }
     }
 }
-
-const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
 
 pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let replicas = match args.copies.as_str() {
@@ -184,12 +190,6 @@ async fn upload(
         other => Failure::usage(other),
     })
 }
-
-/// Small files that are held in memory and stored together.
-const MAX_SMALL: usize = 4096;
-
-/// Limit on their total size in bytes: 250 files of the largest size.
-const MAX_SMALL_BYTES: usize = 16 << 20;
 
 /// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
 async fn files_to_store(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Vec<PathBuf>, Failure> {
