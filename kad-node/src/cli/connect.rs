@@ -164,9 +164,8 @@ async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> 
     }
     let mut stream = connection.open().await?;
     if let Some(target) = to {
-        request::send(&mut stream, target)
-            .await?
-            .map_err(io::Error::other)?;
+        let response = request::send(&mut stream, target).await?;
+        response.map_err(io::Error::other)?;
     }
     Ok(Pipe::Plain(stream))
 }
@@ -200,13 +199,11 @@ pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
     args.forward = args.forward.or(&args.own.client.join.network.settings()?);
     let mut signals = Signals::new()?;
     let settings = args.own.client.settings().await?;
-    let mut builder = client(
-        settings.builder(Mdns::Auto)?,
-        client_key(args.own.identity.as_deref())?,
-    )
-    .reach(true)
-    .peer_record(true)
-    .port_mapping(settings.port_mapping);
+    let builder = settings.builder(Mdns::Auto)?;
+    let mut builder = client(builder, client_key(args.own.identity.as_deref())?)
+        .reach(true)
+        .peer_record(true)
+        .port_mapping(settings.port_mapping);
     if settings.mainline && settings.bootstrap.is_empty() {
         // This node may have to be the first server of its network.
         builder = builder.role(RoleChoice::Auto);

@@ -199,10 +199,8 @@ impl Forwarder {
             // Open streams wait for another path. New ones get a new connection at once.
             let is_lost = connection.path().borrow().kind.is_none();
             let error = error.or_else(|| is_lost.then(|| "the path to the peer is lost".to_owned()));
-            error.or_else(|| {
-                lost.filter(|(lost, _)| *lost == generation)
-                    .map(|(_, reason)| reason)
-            })
+            let failed = lost.filter(|(lost, _)| *lost == generation);
+            error.or_else(|| failed.map(|(_, reason)| reason))
         };
         let reconnect = async |reason: String| {
             eprint_line(&format!("{reason}; connecting again"));
@@ -217,15 +215,10 @@ impl Forwarder {
 
 /// Opens a stream to the target. The inner error is the reason of the peer.
 async fn open_stream(connection: &Connection, target: &Target) -> io::Result<Result<Stream, String>> {
-    let timed_out = |_| {
-        io::Error::other(format!(
-            "no stream became free within {} s",
-            OPEN_TIMEOUT.as_secs()
-        ))
+    let Ok(opened) = timeout(OPEN_TIMEOUT, connection.open()).await else {
+        let secs = OPEN_TIMEOUT.as_secs();
+        return Err(io::Error::other(format!("no stream became free within {secs} s")));
     };
-    let opened = timeout(OPEN_TIMEOUT, connection.open())
-        .await
-        .map_err(timed_out)?;
     let mut stream = opened.map_err(io::Error::other)?;
     let response = request::send(&mut stream, target).await?;
     Ok(response.map(|()| stream))

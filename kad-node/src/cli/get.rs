@@ -1,4 +1,4 @@
-//! `get`: fetches files.
+//! `get`: fetches a file, or the files of a list into a directory.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

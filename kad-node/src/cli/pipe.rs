@@ -69,8 +69,8 @@ enum PipeError {
     Remote(Failure),
 }
 
-/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer. `peer_closed`
-/// resolves when the peer accepts no more data.
+/// Copies in both directions until both have ended. An input that is a terminal ends with the input of the peer.
+/// `peer_closed` resolves when the peer accepts no more data.
 async fn copy_both(
     stream: impl AsyncRead + AsyncWrite,
     mut local_io: LocalIo<impl AsyncRead + Unpin, impl AsyncWrite + Unpin>,

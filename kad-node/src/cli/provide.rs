@@ -197,6 +197,7 @@ pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
     .await
 }
 
+/// `provide --stay`: renews the announcements until a signal, and then withdraws them.
 pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
     let mut signals = Signals::new()?;
     let (announcement, client) = args.read().await?;

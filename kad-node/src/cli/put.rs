@@ -1,4 +1,4 @@
-//! `put`: stores files.
+//! `put`: stores files. Of several files, the small ones share requests, and the others are stored one after another.
 
 use std::fmt;
 use std::io::IsTerminal as _;

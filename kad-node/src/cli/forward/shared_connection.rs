@@ -32,8 +32,8 @@ impl<C: Clone> SharedConnection<C> {
         }
     }
 
-    /// The connection and its generation. If `ended` returns a reason, `reconnect` makes a new one. Only one task tries at a
-    /// time, and its error is returned to all tasks that waited for it, so that none waits for more than one attempt.
+    /// The connection and its generation. If `ended` returns a reason, `reconnect` makes a new one. Only one task tries
+    /// at a time, and its error is returned to all tasks that waited for it, so that none waits for several attempts.
     pub(super) async fn get<E, Reconnect>(
         &self,
         ended: impl FnOnce(&C, u64) -> Option<E>,
