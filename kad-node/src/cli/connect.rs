@@ -7,44 +7,47 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::FutureExt as _;
-use kad_core::NodeId;
+use kad_core::{Keypair, NodeId};
 use kad_net::quic::{self, Connection, ConnectionError, Protocol};
-use kad_node::{ConnectError, Node};
-use serde_json::{Map, Value, json};
+use kad_node::{Builder, ConnectError, Mdns, Node, NodeError, RoleChoice};
+use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::arguments::PeerArgs;
-use super::client::{named_instead, with_calling_node, with_reachable_node};
-use super::forward::{request, serve::ForwardArgs, spec::Target};
-use super::invitation::{self, Given};
+use super::client::{client, with_kind_hint, with_own_node};
+use super::config::Settings;
+use super::forward::serve::{ForwardPolicy, refusal_reason};
+use super::forward::{request, spec::Target};
+use super::invitation;
+use super::key::client_key;
+use super::output::{self, CommandResult, Failure, Output, eprint_json, eprint_line, notice};
 use super::parse::{parse_listen, parse_protocol};
-use super::paths::PathLog;
+use super::path_log::PathLog;
 use super::pipe::{Pipe, confirmed};
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure, aside, aside_json, notice};
-use super::signals::Stop;
+use super::signals::Signals;
 
 /// The default protocol, with acknowledgements of both outputs (`pipe/confirmed.rs`). Other protocols transfer only the
 /// data, so that the peer may be any application.
-const PIPE: &str = "nautilus-kad/pipe/2";
+const PIPE_PROTOCOL: &str = "nautilus-kad/pipe/2";
 
 /// Limit on the search for an unknown peer. A node publishes its addresses some seconds after it has joined, and both
 /// ends may be started at the same time.
-const FOUND_WITHIN: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between two lookups of an unknown peer.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// Delay between two lookups of an unknown peer.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Limit on the time until a connected peer opens its streams. Other peers wait meanwhile.
-const STREAM_WITHIN: Duration = Duration::from_secs(10);
+const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most refused peers being sent the reason at a time. Connections of further ones are closed without it.
+/// Refused peers that are sent the reason at a time. Connections of further ones are closed without it.
 const MAX_REFUSED: usize = 16;
 
 /// How long `listen` waits for the publication of its peer record before it prints the invitation. It takes two seconds
 /// after the node has joined.
-const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 #[command(
@@ -57,10 +60,10 @@ const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
 )]
 pub(crate) struct ConnectArgs {
     /// The invitation that the peer prints, or its id
-    #[arg(value_name = "INVITATION|ID", value_parser = invitation::parse)]
-    peer: Given,
+    #[arg(value_name = "INVITATION|ID")]
+    peer: String,
     /// Protocol that the peer listens for, at most 64 bytes; for other applications than 'kad-node listen'
-    #[arg(default_value = PIPE, value_parser = parse_protocol)]
+    #[arg(default_value = PIPE_PROTOCOL, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Connect to a TCP port of the peer's machine or network, if the peer allows that
     #[arg(long, value_name = "[HOST:]PORT", conflicts_with = "protocol")]
@@ -69,94 +72,85 @@ pub(crate) struct ConnectArgs {
     own: PeerArgs,
 }
 
+/// A node that connects to peers, also through NATs.
+pub(super) fn dialer(settings: &Settings, keypair: Keypair) -> Result<Builder, Failure> {
+    Ok(client(settings.builder(Mdns::Hear)?, keypair).reach(true))
+}
+
 /// Connects to a peer. Also returns the time that it took to find its addresses.
-pub(super) async fn reach(
+pub(super) async fn dial(
     node: &Node,
     id: NodeId,
     protocol: Protocol,
 ) -> Result<(Connection, Duration), Failure> {
     notice(&format!("this is {}, looking for {id}", node.id()));
     let _progress = Progress::waiting("connecting");
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut unknown_since = None;
     loop {
         let attempt = async {
             node.peer_record(id).await?;
-            let found = began.elapsed();
-            // This reads the peer record again if the last one does not help.
+            let found = started_at.elapsed();
+            // `connect` reads the peer record again if its addresses fail.
             Ok::<_, ConnectError>((node.connect(id, protocol.clone()).await?, found))
         };
         match attempt.await {
             // A new node has not published its addresses yet.
             Err(ConnectError::NotFound { .. } | ConnectError::Stopped { .. })
-                if unknown_since.get_or_insert_with(Instant::now).elapsed() + AGAIN_AFTER < FOUND_WITHIN =>
+                if unknown_since.get_or_insert_with(Instant::now).elapsed() + RETRY_DELAY
+                    < LOOKUP_TIMEOUT =>
             {
-                tokio::time::sleep(AGAIN_AFTER).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(error @ ConnectError::NotFound { .. }) => {
-                return Err(Failure::from(error).and_if_any(named_instead(node, id.to_bytes()).await));
+                return Err(with_kind_hint(node, id.to_bytes(), error.into()).await);
             }
             Err(error @ ConnectError::Transport(quic::ConnectError::Lost(ConnectionError::ClosedByPeer))) => {
-                return Err(Failure::from(error).and(&must_name(node.id())));
+                return Err(Failure::from(error).with_hint(&admission_hint(node.id())));
             }
             reached => return Ok(reached?),
         }
     }
 }
 
-pub(crate) async fn connect(args: ConnectArgs) -> Result<Answer, Failure> {
-    let ConnectArgs {
-        peer,
-        protocol,
-        to,
-        own,
-    } = args;
-    let invitation = peer.map_err(Failure::usage)?;
-    let (id, keypair) = (invitation.peer, invitation.keypair(own.identity.as_deref())?);
-    let protocol = if to.is_some() {
-        request::protocol()
-    } else {
-        protocol
-    };
-    // In the other protocols, the peer sends the reason why it refuses a connection.
-    let is_named = to.is_none() && protocol.as_str() != PIPE;
-    // Signals are caught from here on.
-    let mut stop = Stop::new()?;
-    with_calling_node(&own.client, keypair, async move |node| {
-        let mut stdin = tokio::io::stdin();
-        let began = Instant::now();
-        let connecting = async {
-            let (connection, found) = reach(node, id, protocol).await?;
-            let path_log = PathLog::follow(&connection, began, Some(found));
-            let piping = async {
-                let pipe = open(&connection, to.as_ref()).await?;
-                pipe.run(connection.clone(), &mut stdin, &path_log).await
-            };
-            match piping.await {
-                Ok(()) => Ok(path_log.json()),
-                Err(failure) if is_named && !path_log.has_received() && was_turned_away(&connection) => {
-                    Err(failure.and(&must_name(node.id())))
-                }
-                Err(failure) => Err(failure),
-            }
-        };
-        // After a signal, the node still shuts down, which notifies the peer at once.
-        let fields = tokio::select! {
-            done = connecting => done?,
-            signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        };
-        Ok(with_peer(fields, id))
+pub(crate) async fn connect(args: ConnectArgs) -> CommandResult {
+    let (id, keypair) = invitation::peer_and_key(&args.peer, args.own.identity.as_deref())?;
+    let mut signals = Signals::new()?;
+    let builder = dialer(&args.own.client.settings().await?, keypair)?;
+    // After a signal, the node still shuts down, which notifies the peer at once.
+    with_own_node(builder, async |node| {
+        signals.interruptible(pipe_to(node, id, args)).await
     })
     .await
 }
 
-/// Advice if a peer closes a connection without a reason.
-fn must_name(own: NodeId) -> String {
+async fn pipe_to(node: &Node, id: NodeId, args: ConnectArgs) -> CommandResult {
+    // In the protocols of this program, the peer sends the reason why it refuses a connection.
+    let is_foreign = args.to.is_none() && args.protocol.as_str() != PIPE_PROTOCOL;
+    let protocol = args.to.as_ref().map_or(args.protocol, |_| request::protocol());
+    let started_at = Instant::now();
+    let (connection, found) = dial(node, id, protocol).await?;
+    let path_log = PathLog::follow(&connection, started_at, Some(found));
+    let piping = async {
+        let pipe = open(&connection, args.to.as_ref()).await.map_err(Failure::new)?;
+        pipe.run(connection.clone(), &mut tokio::io::stdin(), &path_log)
+            .await
+    };
+    match piping.await {
+        Ok(()) => Ok(Output::json_only(path_log.json(id))),
+        Err(failure) if is_foreign && !path_log.has_received() && was_refused(&connection) => {
+            Err(failure.with_hint(&admission_hint(node.id())))
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The hint for a peer that closes a connection without a reason.
+fn admission_hint(own: NodeId) -> String {
     format!("connect with the invitation that the peer prints, or add this id to its --from: {own}")
 }
 
-/// Whether the peer has refused a connection.
-fn was_turned_away(connection: &Connection) -> bool {
+fn was_refused(connection: &Connection) -> bool {
     matches!(
         connection.closed().now_or_never(),
         Some(ConnectionError::ClosedByPeer | ConnectionError::Forgotten)
@@ -164,24 +158,16 @@ fn was_turned_away(connection: &Connection) -> bool {
 }
 
 /// Opens a pipe, to a port at the peer if one is given.
-async fn open(connection: &Connection, to: Option<&Target>) -> Result<Pipe, Failure> {
-    let failed = |error: io::Error| Failure::negative(error.to_string());
-    if connection.protocol().as_str() == PIPE {
-        let streams = confirmed::Streams::open(connection).await.map_err(failed)?;
-        return Ok(Pipe::Confirmed(streams));
+async fn open(connection: &Connection, to: Option<&Target>) -> io::Result<Pipe> {
+    if connection.protocol().as_str() == PIPE_PROTOCOL {
+        return confirmed::Streams::open(connection).await.map(Pipe::Confirmed);
     }
-    let stream = connection.open().await;
-    let mut stream = stream.map_err(|error| failed(error.into()))?;
+    let mut stream = connection.open().await?;
     if let Some(target) = to {
-        let asked = request::ask(&mut stream, target).await.map_err(failed)?;
-        asked.map_err(Failure::negative)?;
+        let response = request::send(&mut stream, target).await?;
+        response.map_err(io::Error::other)?;
     }
     Ok(Pipe::Plain(stream))
-}
-
-fn with_peer(mut fields: Map<String, Value>, peer: NodeId) -> Answer {
-    fields.insert("peer".to_owned(), peer.to_string().into());
-    Answer::new(Value::Object(fields), String::new())
 }
 
 #[derive(Debug, Args)]
@@ -195,7 +181,7 @@ fn with_peer(mut fields: Map<String, Value>, peer: NodeId) -> Answer {
                   With --json, standard error has an object with id, protocol and invitation, and one for each peer.")]
 pub(crate) struct ListenArgs {
     /// Protocol to listen for, at most 64 bytes
-    #[arg(default_value = PIPE, value_parser = parse_protocol)]
+    #[arg(default_value = PIPE_PROTOCOL, value_parser = parse_protocol)]
     protocol: Protocol,
     /// Accept the next peer after one disconnects
     #[arg(long)]
@@ -204,114 +190,97 @@ pub(crate) struct ListenArgs {
     #[arg(long, value_name = "ADDR", value_parser = parse_listen)]
     listen: Vec<SocketAddr>,
     #[command(flatten)]
-    forward: ForwardArgs,
+    forward: ForwardPolicy,
     #[command(flatten)]
     own: PeerArgs,
 }
 
-pub(crate) async fn listen(args: ListenArgs) -> Result<Answer, Failure> {
-    let ListenArgs {
-        protocol,
-        keep,
-        listen,
-        forward,
-        own,
-    } = args;
-    let mut forward = forward.or(&own.client.config()?);
-    // Signals are caught from here on.
-    let mut stop = Stop::new()?;
-    with_reachable_node(&own, &listen, async move |node| {
-        let listener = node.listen(protocol.clone())?;
-        let invitation = forward
-            .invite(node.id())?
-            .map(|invitation| invitation.to_string());
-        forward.clone().serve(node)?;
-        notice(&format!("listening as {}", node.id()));
-        if invitation.is_some() {
-            // A peer that connects earlier does not find this node, and has to retry.
-            tokio::select! {
-                _ = timeout(PUBLISHED_WITHIN, node.published()) => {}
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            }
-        }
-        if reply::is_json() {
-            let fields = json!({
-                "id": node.id().to_string(),
-                "protocol": protocol.as_str(),
-                "invitation": invitation,
-            });
-            aside_json(&fields);
-        } else if let Some(invitation) = invitation {
-            let protocol = match protocol.as_str() {
-                PIPE => String::new(),
-                other => format!(" {other}"),
-            };
-            aside(&format!("at the peer: kad-node connect {invitation}{protocol}"));
-        }
-        let mut stdin = tokio::io::stdin();
-        let refused = Arc::new(Semaphore::new(MAX_REFUSED));
-        loop {
-            let connection = tokio::select! {
-                accepted = listener.accept() => accepted,
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            };
-            let connection = connection.ok_or(kad_node::NodeError::Stopped)?;
-            let peer = connection.peer();
-            if let Err(why) = forward.admits(peer) {
-                aside(&why.here());
-                if protocol.as_str() == PIPE
-                    && let Ok(permit) = refused.clone().try_acquire_owned()
-                {
-                    tokio::spawn(async move {
-                        confirmed::refuse(connection, &why.there()).await;
-                        drop(permit);
-                    });
-                }
-                continue;
-            }
-            notice(&format!("{peer} has connected"));
-            let serving = async {
-                let path_log = PathLog::follow(&connection, Instant::now(), None);
-                // A peer that opens no stream does not end the command, with or without --keep.
-                let pipe = accept(&connection).await.map_err(NotServed::NoStream)?;
-                let served = pipe.run(connection, &mut stdin, &path_log).await;
-                served.map_err(NotServed::Failed)?;
-                Ok(with_peer(path_log.json(), peer))
-            };
-            let served = tokio::select! {
-                served = serving => served,
-                signal = stop.signal() => return Err(Failure::ended_by(signal)),
-            };
-            match served {
-                Ok(answer) if !keep => return Ok(answer),
-                Err(NotServed::Failed(failure)) if !keep => return Err(failure),
-                Ok(answer) if reply::is_json() => answer.print_aside(),
-                Ok(_) => {}
-                Err(NotServed::Failed(failure)) => aside(&format!("{peer}: {}", failure.sentence())),
-                Err(NotServed::NoStream(why)) => aside(&format!("{peer} opened no stream: {why}")),
-            }
-        }
+pub(crate) async fn listen(mut args: ListenArgs) -> CommandResult {
+    args.forward = args.forward.or(&args.own.client.join.network.settings()?);
+    let mut signals = Signals::new()?;
+    let settings = args.own.client.settings().await?;
+    let builder = settings.builder(Mdns::Auto)?;
+    let mut builder = client(builder, client_key(args.own.identity.as_deref())?)
+        .reach(true)
+        .peer_record(true)
+        .port_mapping(settings.port_mapping);
+    if settings.mainline && settings.bootstrap.is_empty() {
+        // This node may have to be the first server of its network.
+        builder = builder.role(RoleChoice::Auto);
+    }
+    let builder = args.listen.iter().copied().fold(builder, Builder::listen);
+    with_own_node(builder, async |node| {
+        signals.interruptible(serve(node, args)).await
     })
     .await
 }
 
-/// Why no data was exchanged with a connected peer, or not all of it.
-enum NotServed {
-    /// It opened no stream.
-    NoStream(String),
-    Failed(Failure),
+/// Prints the invitation, and exchanges data with one peer, or with one after another.
+async fn serve(node: &Node, args: ListenArgs) -> CommandResult {
+    let (protocol, mut policy) = (args.protocol.as_str(), args.forward);
+    let listener = node.listen(args.protocol.clone())?;
+    let invitation = policy.invite(node.id())?.as_ref().map(ToString::to_string);
+    policy.clone().serve(node)?;
+    notice(&format!("listening as {}", node.id()));
+    if invitation.is_some() {
+        // A peer that connects earlier does not find this node, and has to retry.
+        let _ = timeout(PUBLISH_TIMEOUT, node.published()).await;
+    }
+    if output::is_json() {
+        eprint_json(&json!({ "id": node.id().to_string(), "protocol": protocol, "invitation": invitation }));
+    } else if let Some(invitation) = invitation {
+        match protocol {
+            PIPE_PROTOCOL => eprint_line(&format!("at the peer: kad-node connect {invitation}")),
+            _ => eprint_line(&format!("at the peer: kad-node connect {invitation} {protocol}")),
+        }
+    }
+    let mut stdin = tokio::io::stdin();
+    let refused = Arc::new(Semaphore::new(MAX_REFUSED));
+    loop {
+        let connection = listener.accept().await.ok_or(NodeError::Stopped)?;
+        let peer = connection.peer();
+        if !policy.admits(peer) {
+            eprint_line(&policy.refusal_warning(peer));
+            if protocol == PIPE_PROTOCOL
+                && let Ok(permit) = refused.clone().try_acquire_owned()
+            {
+                tokio::spawn(async move {
+                    confirmed::refuse(connection, &refusal_reason(peer)).await;
+                    drop(permit);
+                });
+            }
+            continue;
+        }
+        notice(&format!("{peer} has connected"));
+        let path_log = PathLog::follow(&connection, Instant::now(), None);
+        let pipe = match accept(&connection).await {
+            Ok(pipe) => pipe,
+            // This does not end the command, with or without --keep.
+            Err(reason) => {
+                eprint_line(&format!("{peer} opened no stream: {reason}"));
+                continue;
+            }
+        };
+        let result = pipe.run(connection, &mut stdin, &path_log).await;
+        match result.map(|()| path_log.json(peer)) {
+            result if !args.keep => return result.map(Output::json_only),
+            Ok(report) if output::is_json() => eprint_json(&report),
+            Ok(_) => {}
+            Err(failure) => eprint_line(&format!("{peer}: {}", failure.message)),
+        }
+    }
 }
 
 /// Accepts the streams of a peer.
 async fn accept(connection: &Connection) -> Result<Pipe, String> {
     let opening = async {
-        if connection.protocol().as_str() == PIPE {
+        if connection.protocol().as_str() == PIPE_PROTOCOL {
             return confirmed::Streams::accept(connection).await.map(Pipe::Confirmed);
         }
         Ok(Pipe::Plain(connection.accept().await?))
     };
-    match timeout(STREAM_WITHIN, opening).await {
+    match timeout(STREAM_TIMEOUT, opening).await {
         Ok(opened) => opened.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{} s have passed", STREAM_WITHIN.as_secs())),
+        Err(_) => Err(format!("{} s have passed", STREAM_TIMEOUT.as_secs())),
     }
 }

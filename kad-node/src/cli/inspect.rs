@@ -6,14 +6,15 @@ use kad_net::WireAddress as _;
 use kad_net::nat::candidates::CandidateKind;
 use kad_net::nat::observation::NatClass;
 use kad_net::quic::QuicAddress;
-use kad_node::{NodeAddresses, Peer};
+use kad_node::{Mdns, NodeAddresses, Peer};
 use serde_json::json;
 
 use super::arguments::{ClientArgs, NetworkArgs};
-use super::client::{named_instead, with_lone_node, with_node};
-use super::parse::{millis, parse_key, parse_node_id};
-use super::reply::{Answer, Failure, table};
-use super::stored::{addresses, contact_json};
+use super::client::{self, client, with_kind_hint, with_node};
+use super::format::{addresses, contact_json, contact_list, millis, table};
+use super::key::client_key;
+use super::output::{CommandResult, Failure, Output};
+use super::parse::{parse_key, parse_node_id};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kad-node find-node ID --bootstrap 192.0.2.7:4000")]
@@ -25,28 +26,25 @@ pub(crate) struct FindNodeArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn find_node(args: FindNodeArgs) -> Result<Answer, Failure> {
+pub(crate) async fn find_node(args: FindNodeArgs) -> CommandResult {
     let (id, client) = (args.id, &args.client);
     with_node(client, async |node| {
         let Some(found) = node.find_node(id).await? else {
-            let failure = Failure::negative(format!("no node with the id {id} was found"));
-            return Err(failure.and_if_any(named_instead(node, id.to_bytes()).await));
+            let failure = Failure::new(format!("no node with the id {id} was found"));
+            return Err(with_kind_hint(node, id.to_bytes(), failure).await);
         };
         // A node that shuts down publishes an empty peer record.
-        let has_stopped = found
-            .peer_record
-            .as_ref()
-            .is_none_or(|peer_record| peer_record.is_nowhere());
-        match found.contact.is_none() && has_stopped {
-            true => Err(Failure::negative(format!("the node {id} has shut down"))),
-            false => Ok(whereabouts(id, &found)),
+        let record = found.peer_record.as_ref();
+        if found.contact.is_none() && record.is_none_or(|record| record.is_nowhere()) {
+            return Err(Failure::new(format!("the node {id} has shut down")));
         }
+        Ok(describe_addresses(id, &found))
     })
     .await
 }
 
 /// The addresses of a node, from its contact and its peer record.
-fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
+fn describe_addresses(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Output {
     let (contact, record) = (found.contact.as_ref(), found.peer_record.as_ref());
     // Only servers answer, even if an older record says otherwise.
     let is_server = contact.is_some() || record.is_some_and(|record| record.is_server);
@@ -88,7 +86,7 @@ fn whereabouts(id: NodeId, found: &NodeAddresses<QuicAddress>) -> Answer {
         "nat": nat,
         "expires": found.expires.map(UnixTime::as_secs),
     });
-    Answer::new(fields, table.trim_fmt())
+    Output::new(fields, table.trim_fmt())
 }
 
 #[derive(Debug, Args)]
@@ -101,30 +99,20 @@ pub(crate) struct ClosestArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn closest(args: ClosestArgs) -> Result<Answer, Failure> {
+pub(crate) async fn closest(args: ClosestArgs) -> CommandResult {
     let (target, client) = (args.target, &args.client);
     with_node(client, async |node| {
         let closest = node.closest(target).await?;
-        let mut table = table(&["common prefix, bits", "node id", "addresses"]);
-        let mut all = Vec::new();
-        for contact in &closest.contacts {
-            let bits = target.distance(contact.id.to_key()).leading_zeros();
-            table.add_row([
-                bits.to_string(),
-                contact.id.to_string(),
-                contact.address.to_string(),
-            ]);
-            let mut fields = contact_json(contact);
-            fields["prefix_bits"] = json!(bits);
-            all.push(fields);
-        }
+        let prefix = |id: NodeId| target.distance(id.to_key()).leading_zeros();
+        let contacts = closest.contacts.into_iter();
+        let (all, text) = contact_list(contacts.map(|contact| (prefix(contact.id), contact)));
         let fields = json!({
             "key": target.to_string(),
             "closest": all,
             "requests": closest.effort.requests,
             "took_ms": closest.effort.took.as_millis() as u64,
         });
-        Ok(Answer::new(fields, table.trim_fmt()))
+        Ok(Output::new(fields, text))
     })
     .await
 }
@@ -139,18 +127,20 @@ pub(crate) struct PingArgs {
     network: NetworkArgs,
 }
 
-pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
+pub(crate) async fn ping(args: PingArgs) -> CommandResult {
     let peer = args.peer;
-    peer.resolve()
-        .await
-        .map_err(|why| Failure::usage(format!("{why}; check the name, or give an IP address")))?;
-    with_lone_node(&args.network, async |node| {
+    let resolved = peer.resolve().await;
+    resolved.map_err(|reason| Failure::usage(reason).with_hint("check the name, or give an IP address"))?;
+    // This node does not join the network.
+    let builder = client(args.network.settings()?.network_builder()?, client_key(None)?);
+    let node = builder.mdns(Mdns::Off).spawn().await?;
+    client::run(&node, std::future::pending(), async |node| {
         // The handshake comes first, so that the ping takes one round trip.
         let identified = node.identify(&peer).await.map_err(Failure::from);
-        let advice = "check the address, that the node runs there, and that --network and its secret are the same";
-        let contact = identified.map_err(|failure| failure.and(advice))?;
+        let hint = "check the address, that the node runs there, and that --network and its secret are the same";
+        let contact = identified.map_err(|failure| failure.with_hint(hint))?;
         let pong = node.ping(contact.clone()).await?;
-        let (stores, why) = match node.refuses_records(contact.clone()).await? {
+        let (stores, reason) = match node.refuses_records(contact.clone()).await? {
             None => (Some(true), "yes"),
             Some(Rejection::StoresNothing | Rejection::ClientMode) => (Some(false), "no, by its configuration"),
             Some(Rejection::Busy) => (Some(false), "no: its disk is full or fails, or it is overloaded; see its log"),
@@ -169,10 +159,10 @@ pub(crate) async fn ping(args: PingArgs) -> Result<Answer, Failure> {
             "stores": stores,
         });
         let text = format!(
-            "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {why}",
+            "node id     {}\naddress     {}\nround trip  {round_trip} ms\nobserved    {}\nclock       {ahead:+} s\nstores      {reason}",
             contact.id, contact.address, pong.observed
         );
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     })
     .await
 }

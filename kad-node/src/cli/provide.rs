@@ -1,19 +1,27 @@
 //! `provide` and `providers`: announces and finds the nodes that can provide the content of a key.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use clap::Args;
 use kad_core::record::MAX_PROVIDER_PAYLOAD;
 use kad_core::{Key, Keypair};
 use kad_net::quic::QuicAddress;
 use kad_node::{KeyOutcome, Node, PutOptions, Stored};
 use serde_json::json;
+use tokio::time::{Instant, sleep_until};
 
 use super::arguments::{ClientArgs, SignerArgs, StoreArgs};
-use super::client::with_node;
+use super::client::{dht_client, with_node, with_own_node};
+use super::format::{addresses, hex, stored_json, stored_text, table, until, with_expiry};
 use super::lists::{ItemReporter, KeysArgs};
-use super::parse::{hex, parse_key, parse_short, until};
-use super::reply::{Answer, Failure, table, with_expiry};
-use super::stored::{addresses, stored_json, stored_text};
+use super::output::{CommandResult, Failure, Output};
+use super::parse::{parse_key, parse_short};
+use super::signals::Signals;
 use super::untrusted::Untrusted;
+
+/// Delay until failed announcements are repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 #[command(
@@ -36,7 +44,7 @@ pub(crate) struct ProvideArgs {
     withdraw: bool,
     /// Keep running, renew the announcement, and withdraw it at the end
     #[arg(long)]
-    pub(super) stay: bool,
+    pub(crate) stay: bool,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -48,16 +56,16 @@ fn parse_payload(text: &str) -> Result<String, String> {
 }
 
 /// The announcement of one or more keys.
-pub(super) struct Announcement {
-    pub(super) provider: Keypair,
-    pub(super) keys: Vec<Key>,
-    pub(super) payload: String,
-    pub(super) options: PutOptions,
+struct Announcement {
+    provider: Keypair,
+    keys: Vec<Key>,
+    payload: String,
+    options: PutOptions,
 }
 
 impl ProvideArgs {
     /// Reads the files that the arguments name.
-    pub(super) async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
+    async fn read(self) -> Result<(Announcement, ClientArgs), Failure> {
         let announcement = Announcement {
             provider: self.signer.keypair()?,
             keys: self.keys.read().await?,
@@ -68,38 +76,35 @@ impl ProvideArgs {
     }
 }
 
-pub(crate) async fn provide(args: ProvideArgs) -> Result<Answer, Failure> {
+pub(crate) async fn provide(args: ProvideArgs) -> CommandResult {
     let withdraw = args.withdraw;
     let (announcement, client) = args.read().await?;
     with_node(&client, async |node| {
         if let [key] = announcement.keys[..] {
-            return announcement.one(node, key, withdraw).await;
+            return announcement.store_one(node, key, withdraw).await;
         }
         let (what, verb) = match withdraw {
             true => ("withdrawing", "withdrawn"),
             false => ("announcing", "announced"),
         };
         let mut reporter = ItemReporter::new(what, announcement.keys.len());
-        let report = |one| report(&mut reporter, one);
+        let report = |result| report(&mut reporter, result);
         let keys = announcement.keys.clone();
         match withdraw {
             true => announcement.withdraw(node, report).await,
             false => announcement.announce(node, keys, report).await,
         }?;
-        reporter.end(json!({ "withdrawn": withdraw }), "keys", verb)
+        reporter.finish(json!({ "withdrawn": withdraw }), "keys", verb)
     })
     .await
 }
 
 impl Announcement {
-    async fn one(&self, node: &Node, key: Key, withdraw: bool) -> Result<Answer, Failure> {
-        let provider = &self.provider;
+    async fn store_one(&self, node: &Node, key: Key, withdraw: bool) -> CommandResult {
+        let (provider, payload) = (&self.provider, self.payload.as_bytes());
         let stored = match withdraw {
             true => node.stop_providing(provider, key).await?,
-            false => {
-                node.provide(provider, key, self.payload.as_bytes(), self.options)
-                    .await?
-            }
+            false => node.provide(provider, key, payload, self.options).await?,
         };
         let mut fields = stored_json(&stored);
         fields["provider"] = json!(provider.node_id().to_string());
@@ -107,10 +112,10 @@ impl Announcement {
         fields["withdrawn"] = json!(withdraw);
         let verb = if withdraw { "withdrew" } else { "provides" };
         let text = format!("{verb} {}\n{}", stored.key, stored_text(&stored));
-        Ok(Answer::new(fields, text))
+        Ok(Output::new(fields, text))
     }
 
-    pub(super) async fn announce(
+    async fn announce(
         &self,
         node: &Node,
         keys: Vec<Key>,
@@ -121,7 +126,7 @@ impl Announcement {
         Ok(announcing.await.map(drop)?)
     }
 
-    pub(super) async fn withdraw(
+    async fn withdraw(
         &self,
         node: &Node,
         report: impl FnMut(KeyOutcome<Stored<QuicAddress>>) + Send,
@@ -131,16 +136,16 @@ impl Announcement {
     }
 }
 
-pub(super) fn report(reporter: &mut ItemReporter, one: KeyOutcome<Stored<QuicAddress>>) {
-    let key = one.key.to_string();
+fn report(reporter: &mut ItemReporter, result: KeyOutcome<Stored<QuicAddress>>) {
+    let key = result.key.to_string();
     let fields = json!({ "key": key });
-    match one.outcome {
+    match result.outcome {
         Ok(stored) => {
             let mut fields = with_expiry(fields, stored.expires);
             fields["copies"] = json!(stored.copies());
-            reporter.good(&fields, &key);
+            reporter.success(&fields, &key);
         }
-        Err(error) => reporter.bad(fields, &key, &error.into()),
+        Err(error) => reporter.failure(fields, &key, &error.into()),
     }
 }
 
@@ -149,7 +154,7 @@ pub(super) fn report(reporter: &mut ItemReporter, one: KeyOutcome<Stored<QuicAdd
 pub(crate) struct ProvidersArgs {
     /// Key of the content
     #[arg(value_name = "KEY", value_parser = parse_key)]
-    wanted: Key,
+    key: Key,
     /// Number of providers that is enough
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
@@ -157,13 +162,13 @@ pub(crate) struct ProvidersArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn providers(args: ProvidersArgs) -> Result<Answer, Failure> {
-    let (key, client) = (args.wanted, &args.client);
+pub(crate) async fn providers(args: ProvidersArgs) -> CommandResult {
+    let (key, client) = (args.key, &args.client);
     with_node(client, async |node| {
         let found = node.providers(key, usize::from(args.count)).await?;
         if found.is_empty() {
-            let failure = Failure::negative(format!("no provider of {key} was found"));
-            return Err(failure.and("a node becomes one with 'kad-node provide KEY'"));
+            let failure = Failure::new(format!("no provider of {key} was found"));
+            return Err(failure.with_hint("a node becomes one with 'kad-node provide KEY'"));
         }
         let mut table = table(&["node id", "public key", "address", "expires", "payload"]);
         let mut all = Vec::new();
@@ -187,7 +192,57 @@ pub(crate) async fn providers(args: ProvidersArgs) -> Result<Answer, Failure> {
             all.push(with_expiry(fields, provider.expires));
         }
         let fields = json!({ "key": key.to_string(), "providers": all });
-        Ok(Answer::new(fields, table.trim_fmt()))
+        Ok(Output::new(fields, table.trim_fmt()))
     })
     .await
+}
+
+/// `provide --stay`: renews the announcements until a signal, and then withdraws them.
+pub(crate) async fn stay(args: ProvideArgs) -> CommandResult {
+    let mut signals = Signals::new()?;
+    let (announcement, client) = args.read().await?;
+    with_own_node(dht_client(&client.settings().await?)?, async |node| {
+        tokio::select! {
+            failed = renew(node, &announcement) => return Err(failed),
+            _ = signals.recv() => {}
+        }
+        let mut reporter = ItemReporter::new("withdrawing", announcement.keys.len());
+        reporter.only_failures = true;
+        let withdrawing = announcement.withdraw(node, |result| report(&mut reporter, result));
+        signals.interruptible(withdrawing).await?;
+        reporter.finish(json!({ "withdrawn": true }), "keys", "withdrawn")
+    })
+    .await
+}
+
+/// Announces all keys twice per lifetime, and failed ones more often. Returns only if the node stops.
+async fn renew(node: &Node, announcement: &Announcement) -> Failure {
+    let interval = announcement.options.ttl / 2;
+    let mut next = Instant::now();
+    let mut failed: BTreeSet<Key> = BTreeSet::new();
+    let mut is_first = true;
+    loop {
+        let now = Instant::now();
+        let mut keys = Vec::from_iter(std::mem::take(&mut failed));
+        if now >= next {
+            next = now + interval;
+            keys.clone_from(&announcement.keys);
+        }
+        let mut reporter = ItemReporter::new("announcing", keys.len());
+        reporter.only_failures = !is_first;
+        is_first = false;
+        let announcing = announcement.announce(node, keys, |result| {
+            if result.outcome.is_err() {
+                failed.insert(result.key);
+            }
+            report(&mut reporter, result);
+        });
+        if let Err(failure) = announcing.await {
+            return failure;
+        }
+        tracing::info!(keys = announcement.keys.len(), failed = failed.len(), "announced");
+        drop(reporter);
+        let retry = (!failed.is_empty()).then(|| Instant::now() + RETRY_DELAY);
+        sleep_until(retry.map_or(next, |retry| retry.min(next))).await;
+    }
 }

@@ -1,27 +1,35 @@
-//! `put`: stores files.
-
-mod many;
+//! `put`: stores files. Of several files, the small ones share requests, and the others are stored one after another.
 
 use std::fmt;
 use std::io::IsTerminal as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args;
 use indicatif::DecimalBytes;
 use kad_core::{ReplicaClass, UnixTime};
-use kad_node::files::{Code, CodeError, DEFAULT_CODE, FileOptions};
-use serde_json::json;
+use kad_net::quic::QuicAddress;
+use kad_node::files::{
+    Code, CodeError, DEFAULT_CODE, FileOptions, PutFileError, StoredFile, tree::MAX_CHUNK,
+};
+use kad_node::{Node, NodeError, RecordError};
+use serde_json::{Value, json};
 
 use super::arguments::{ClientArgs, StoreArgs};
 use super::client::with_node;
-use super::lists::ItemReporter;
-use super::parse::until;
+use super::file_io::Source;
+use super::format::{contact_json, replicas, until, with_expiry};
+use super::lists::{self, ItemReporter, Line};
+use super::output::{self, CommandResult, Failure, Output};
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure, with_expiry};
-use super::stored::{contact_json, replicas};
-use super::streams::Source;
-use super::transfer;
+
+/// Small files that are held in memory and stored together.
+const MAX_SMALL: usize = 4096;
+
+/// Limit on their total size in bytes: 250 files of the largest size.
+const MAX_SMALL_BYTES: usize = 16 << 20;
+
+const UNENCRYPTED_NOTICE: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
 
 #[derive(Debug, Args)]
 #[command(
@@ -66,13 +74,9 @@ impl FromStr for Parity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "none" {
-            return Ok(Self(None));
-        }
-        let code = text
-            .parse()
-            .map_err(|error: CodeError| format!("{error}; or none"))?;
-        Ok(Self(Some(code)))
+        let code = (text != "none").then(|| text.parse()).transpose();
+        code.map(Self)
+            .map_err(|error: CodeError| format!("{error}; or none"))
     }
 }
 
@@ -85,9 +89,7 @@ impl fmt::Display for Parity {
     }
 }
 
-const PUBLIC: &str = "not encrypted, any node can read it; 'put --encrypt' keeps it secret";
-
-pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
+pub(crate) async fn put(args: PutArgs) -> CommandResult {
     let replicas = match args.copies.as_str() {
         "20" => ReplicaClass::All,
         "10" => ReplicaClass::Half,
@@ -102,33 +104,31 @@ pub(crate) async fn put(args: PutArgs) -> Result<Answer, Failure> {
         let source = Source::open(file).await?;
         return with_node(&args.client, async |node| {
             let progress = Progress::bytes("storing", source.size());
-            let stored = transfer::put(node, source, options, &progress).await?;
-            drop(progress);
-            Ok(answer(&stored))
+            Ok(stored_output(&upload(node, source, options, &progress).await?))
         })
         .await;
     }
-    let files = many::files(args.files, args.list.as_deref()).await?;
+    let files = files_to_store(args.files, args.list.as_deref()).await?;
     with_node(&args.client, async |node| {
         let mut reporter = ItemReporter::new("storing", files.len());
         let expires = until(UnixTime::system() + options.put.ttl);
-        many::put(node, files, options, &mut reporter).await?;
-        let answer = reporter.end(json!({}), "files", "stored")?;
+        put_files(node, files, options, &mut reporter).await?;
+        let summary = reporter.finish(json!({}), "files", "stored")?;
         // Standard output is a list for other commands.
         if std::io::stderr().is_terminal() {
             if !options.encrypt {
-                reply::notice(PUBLIC);
+                output::notice(UNENCRYPTED_NOTICE);
             }
-            reply::notice(&format!(
+            output::notice(&format!(
                 "the files expire {expires}; 'kad-node pin add --list' has a node renew them"
             ));
         }
-        Ok(answer)
+        Ok(summary)
     })
     .await
 }
 
-fn answer(stored: &kad_node::files::StoredFile<kad_net::quic::QuicAddress>) -> Answer {
+fn stored_output(stored: &StoredFile<QuicAddress>) -> Output {
     let reference = stored.reference().reveal();
     let fields = json!({
         "key": stored.key.to_string(),
@@ -147,7 +147,7 @@ fn answer(stored: &kad_node::files::StoredFile<kad_net::quic::QuicAddress>) -> A
     });
     let mut lines = vec![format!("key      {}", reference.as_str())];
     if stored.secret.is_none() {
-        lines.push(format!("public   {PUBLIC}"));
+        lines.push(format!("public   {UNENCRYPTED_NOTICE}"));
     }
     lines.push(format!("bytes    {}\nchunks   {}", stored.bytes, stored.chunks));
     if stored.parity > 0 {
@@ -159,14 +159,150 @@ fn answer(stored: &kad_node::files::StoredFile<kad_net::quic::QuicAddress>) -> A
         DecimalBytes(stored.stored_bytes)
     ));
     let holders = &stored.holders_of_root;
-    let copies = match stored.indexes {
-        0 => stored.copies_min.to_string(),
-        _ => format!(
-            "{} of each chunk, {} of the index",
-            stored.copies_min,
-            holders.len()
-        ),
+    let copies = match (stored.indexes, stored.copies_min) {
+        (0, copies) => copies.to_string(),
+        (_, copies) => format!("{copies} of each chunk, {} of the index", holders.len()),
     };
     lines.push(replicas(stored.expires, &copies, holders));
-    Answer::new(with_expiry(fields, stored.expires), lines.join("\n"))
+    Output::new(with_expiry(fields, stored.expires), lines.join("\n"))
+}
+
+/// Stores the content of a source.
+async fn upload(
+    node: &Node,
+    mut source: Source,
+    options: FileOptions,
+    progress: &Progress,
+) -> Result<StoredFile<QuicAddress>, Failure> {
+    let report = |done: kad_node::files::Progress| progress.set_bytes(done.bytes, None);
+    let stored = node.files().put(source.reader(), options, report).await;
+    let stored = stored.inspect(|stored| source.warn_if_changed(stored.bytes));
+    stored.map_err(|error| match error {
+        PutFileError::Read(error) => source.failed(&error),
+        // The fault is in the options, not in this chunk.
+        PutFileError::Chunk {
+            source: source @ NodeError::Record(RecordError::BadLifetime),
+            ..
+        } => source.into(),
+        PutFileError::Chunk { ref source, .. }
+        | PutFileError::Parity { ref source, .. }
+        | PutFileError::Index { ref source, .. } => Failure::from(source.clone()).with_description(&error),
+        other => Failure::usage(other),
+    })
+}
+
+/// The files to store: the arguments, or the lines of a list. Fails if one of them cannot be read.
+async fn files_to_store(names: Vec<PathBuf>, list: Option<&Path>) -> Result<Vec<PathBuf>, Failure> {
+    let Some(list) = list else {
+        for name in &names {
+            check(name).await?;
+        }
+        return Ok(names);
+    };
+    let lines = lists::read(list, |line| Ok(lists::name(line))).await?;
+    for Line { number, item } in &lines {
+        let located = |reason| Failure::usage(format!("line {number} of {}: {reason}", list.display()));
+        check(item).await.map_err(|failure| located(failure.message))?;
+    }
+    Ok(lines.into_iter().map(|line| line.item).collect())
+}
+
+/// Checks that a file can be opened. Pipes are not opened, because their writers would lose data.
+async fn check(name: &Path) -> Result<(), Failure> {
+    if name == Path::new("-") {
+        return Err(Failure::usage(
+            "standard input (-) can only be stored alone; give names of files",
+        ));
+    }
+    match tokio::fs::metadata(name).await {
+        Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Ok(()),
+        _ => Source::open(name).await.map(drop),
+    }
+}
+
+/// Stores files, and reports each. Sizes are known only after reading: pipes and files in `/proc` have none, and others
+/// may grow.
+async fn put_files(
+    node: &Node,
+    files: Vec<PathBuf>,
+    options: FileOptions,
+    reporter: &mut ItemReporter,
+) -> Result<(), Failure> {
+    // An encrypted file has an index node, so that it is never a single record.
+    let limit = match options.encrypt {
+        true => 0,
+        false => (MAX_CHUNK as usize).min(node.rules().max_value),
+    };
+    let (mut small, mut bytes) = (Vec::new(), 0);
+    for name in files {
+        let read = match Source::open(&name).await {
+            Ok(mut source) => source.read_small(limit).await.map(|value| (source, value)),
+            Err(failure) => Err(failure),
+        };
+        match read {
+            Ok((source, Some(value))) if !options.encrypt => {
+                source.warn_if_changed(value.len() as u64);
+                bytes += value.len();
+                small.push((name, value));
+            }
+            Ok((source, _)) => match upload(node, source, options, &Progress::hidden()).await {
+                Ok(stored) => {
+                    let reference = stored.reference().reveal();
+                    let fields = fields(&name, &reference, stored.bytes, stored.chunks, stored.copies_min);
+                    reporter.success(
+                        &with_expiry(fields, stored.expires),
+                        lists::line(&reference, &name),
+                    );
+                }
+                Err(failure) => failed(reporter, &name, &failure),
+            },
+            Err(failure) => failed(reporter, &name, &failure),
+        }
+        if small.len() == MAX_SMALL || bytes > MAX_SMALL_BYTES {
+            put_small(node, std::mem::take(&mut small), options, reporter).await?;
+            bytes = 0;
+        }
+    }
+    put_small(node, small, options, reporter).await
+}
+
+/// Stores files of one record each.
+async fn put_small(
+    node: &Node,
+    small: Vec<(PathBuf, Vec<u8>)>,
+    options: FileOptions,
+    reporter: &mut ItemReporter,
+) -> Result<(), Failure> {
+    let (names, values): (Vec<_>, Vec<_>) = small.into_iter().unzip();
+    let sizes: Vec<usize> = values.iter().map(Vec::len).collect();
+    let putting = node.put_many(values, options.put, |result| {
+        let (name, size) = (&names[result.position as usize], sizes[result.position as usize]);
+        match result.outcome {
+            Ok(stored) => {
+                let key = stored.key.to_string();
+                let fields = fields(name, &key, size as u64, 1, stored.copies());
+                reporter.success(&with_expiry(fields, stored.expires), lists::line(&key, name));
+            }
+            Err(error) => failed(reporter, name, &error.into()),
+        }
+    });
+    putting.await?;
+    Ok(())
+}
+
+fn failed(reporter: &mut ItemReporter, name: &Path, failure: &Failure) {
+    let name = name.display().to_string();
+    reporter.failure(json!({ "file": name }), &name, failure);
+}
+
+fn fields(name: &Path, reference: &str, bytes: u64, chunks: u64, copies: usize) -> Value {
+    json!({
+        "file": name.display().to_string(),
+        "key": reference.split('#').next(),
+        "reference": reference,
+        "encrypted": reference.contains('#'),
+        "bytes": bytes,
+        "chunks": chunks,
+        "copies": copies,
+    })
 }

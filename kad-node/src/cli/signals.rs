@@ -1,40 +1,38 @@
 //! The signals that end a command.
 
+use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::reply::Failure;
+use super::output::Failure;
 
 /// Catches a signal from now on, so that it no longer ends the process.
-pub(crate) fn listen_to(kind: SignalKind) -> Result<Signal, Failure> {
+pub(crate) fn catch_signal(kind: SignalKind) -> Result<Signal, Failure> {
     signal(kind).map_err(|error| Failure::usage(format!("signals cannot be caught: {error}")))
 }
 
-/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal).
-pub(crate) struct Stop {
+/// Catches SIGINT (Ctrl-C), SIGTERM (`kill`, `timeout`, a shutdown) and SIGHUP (a closed terminal) from its creation on.
+pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     /// `None` for a daemon, which reloads files on SIGHUP, and under `nohup`.
     hangup: Option<Signal>,
 }
 
-impl Stop {
+impl Signals {
     /// For a command at a terminal.
     pub(crate) fn new() -> Result<Self, Failure> {
-        let hangup = match is_hangup_ignored() {
-            true => None,
-            false => Some(listen_to(SignalKind::hangup())?),
-        };
-        Ok(Self {
-            hangup,
-            ..Self::of_daemon()?
-        })
+        let mut signals = Self::for_daemon()?;
+        if !is_hangup_ignored() {
+            signals.hangup = Some(catch_signal(SignalKind::hangup())?);
+        }
+        Ok(signals)
     }
 
     /// For a daemon, which SIGHUP does not end.
-    pub(crate) fn of_daemon() -> Result<Self, Failure> {
+    pub(crate) fn for_daemon() -> Result<Self, Failure> {
         Ok(Self {
-            interrupt: listen_to(SignalKind::interrupt())?,
-            terminate: listen_to(SignalKind::terminate())?,
+            interrupt: catch_signal(SignalKind::interrupt())?,
+            terminate: catch_signal(SignalKind::terminate())?,
             hangup: None,
         })
     }
@@ -43,23 +41,25 @@ impl Stop {
     ///
     /// # Cancel safety
     /// Dropping the future loses no signal.
-    pub(crate) async fn signal(&mut self) -> SignalKind {
-        let hangup = async {
-            match &mut self.hangup {
-                Some(hangup) => hangup.recv().await,
-                None => std::future::pending().await,
-            }
-        };
+    pub(crate) async fn recv(&mut self) -> SignalKind {
+        let hangup = OptionFuture::from(self.hangup.as_mut().map(Signal::recv));
         tokio::select! {
             _ = self.interrupt.recv() => SignalKind::interrupt(),
             _ = self.terminate.recv() => SignalKind::terminate(),
-            _ = hangup => SignalKind::hangup(),
+            Some(_) = hangup => SignalKind::hangup(),
         }
     }
 
-    /// Waits for the next signal.
-    pub(crate) async fn wait(&mut self) {
-        self.signal().await;
+    /// Runs `work` to its end, unless a signal cancels it first.
+    pub(crate) async fn interruptible<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        tokio::select! {
+            biased;
+            signal = self.recv() => Err(Failure::interrupted_by(signal)),
+            result = work => result,
+        }
     }
 }
 

@@ -7,20 +7,20 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use clap::{Args as ClapArgs, ValueEnum};
+use clap::ValueEnum;
 use futures::future::join_all;
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use indicatif::DecimalBytes;
 use kad_net::WireAddress as _;
-use kad_node::files::{FetchOptions, FileOptions};
-use kad_node::{Node, Peer};
+use kad_node::Node;
+use kad_node::files::{self, FetchOptions, FileOptions};
 use serde_json::json;
 
 use self::load::Summary;
-use super::parse::millis;
+use super::format::millis;
+use super::output::{self, CommandResult, Failure, Output};
 use super::progress::Progress;
-use super::reply::{self, Answer, Failure};
-use super::signals::Stop;
+use super::signals::Signals;
 
 /// Each node needs a socket, some tasks and up to 20 MB of memory.
 const MAX_NODES: u64 = 1_000;
@@ -28,16 +28,16 @@ const MAX_NODES: u64 = 1_000;
 /// Nodes that join at a time, all through the first.
 const MAX_JOINING: usize = 8;
 
-/// Interval at which a node is asked whether it is idle.
-const IDLE_CHECK: Duration = Duration::from_millis(10);
+/// Interval between two checks whether a node is idle.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Longest wait for a node to become idle.
-const IDLE_WITHIN: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Size of the file if none is given.
 const DEFAULT_BYTES: usize = 5_000_000;
 
-#[derive(Debug, Clone, ClapArgs)]
+#[derive(Debug, Clone, clap::Args)]
 #[command(
     after_help = "Examples:\n  kad-node testnet\n  kad-node testnet --file holiday.jpg --kill 0.5\n  \
                   kad-node testnet --keep\n\n\
@@ -81,55 +81,51 @@ fn share(text: &str) -> Result<f64, String> {
     share.ok_or_else(|| "give a number from 0 to 0.5".to_owned())
 }
 
-pub(crate) async fn execute(args: Args) -> Result<Answer, Failure> {
-    let mut stop = Stop::new()?;
+pub(crate) async fn execute(args: Args) -> CommandResult {
+    let mut signals = Signals::new()?;
     let data = (args.store == Store::Redb).then(tempfile::tempdir).transpose();
     let data =
-        data.map_err(|error| Failure::usage(format!("{error}; name a writable directory with TMPDIR")))?;
-    let (mut answer, nodes, key) = tokio::select! {
-        signal = stop.signal() => return Err(Failure::ended_by(signal)),
-        ran = run(&args, data.as_ref().map(AsRef::as_ref)) => ran?,
-    };
+        data.map_err(|error| Failure::usage(error).with_hint("name a writable directory with TMPDIR"))?;
+    let demo = run(&args, data.as_ref().map(AsRef::as_ref));
+    let (mut output, nodes, key) = signals.interruptible(demo).await?;
     if args.keep {
-        answer.print();
-        let (network, peer) = (name(), first(&nodes));
+        output.print();
+        let (network, peer) = (network_name(), first_address(&nodes));
         let join = format!("--network {network} --bootstrap {peer}");
-        reply::aside("The network is running. In another terminal:");
-        reply::aside(&format!("  kad-node put FILE {join}"));
-        reply::aside(&format!("  kad-node get {key} {join} -o copy"));
-        reply::aside("Press Ctrl-C to stop it.");
-        stop.wait().await;
+        output::eprint_line("The network is running. In another terminal:");
+        output::eprint_line(&format!("  kad-node put FILE {join}"));
+        output::eprint_line(&format!("  kad-node get {key} {join} -o copy"));
+        output::eprint_line("Press Ctrl-C to stop it.");
+        signals.recv().await;
     }
     join_all(nodes.iter().map(Node::shutdown)).await;
-    Ok(answer)
+    Ok(output)
 }
 
 /// Returns the result, the nodes that run, and the key of the file.
-async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, String), Failure> {
+async fn run(args: &Args, data: Option<&Path>) -> Result<(Output, Vec<Node>, String), Failure> {
     let content = match &args.file {
         Some(path) => tokio::fs::read(path).await.map_err(|error| {
-            Failure::usage(format!(
-                "{} cannot be read: {error}; give another file",
-                path.display()
-            ))
+            let name = path.display();
+            Failure::usage(format!("{name} cannot be read: {error}; give another file"))
         })?,
         None => {
-            let mut noise = vec![0; DEFAULT_BYTES];
-            getrandom::fill(&mut noise).map_err(|error| Failure::usage(error.to_string()))?;
-            noise
+            let mut random = vec![0; DEFAULT_BYTES];
+            getrandom::fill(&mut random).map_err(Failure::usage)?;
+            random
         }
     };
     if cfg!(debug_assertions) {
-        say("this build is not optimised; 'cargo run --release -- testnet' shows the real speed");
+        print_step("this build is not optimised; 'cargo run --release -- testnet' shows the real speed");
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut nodes = start(args.nodes as usize, data).await?;
-    let join_ms = millis(began.elapsed());
-    say(&format!("{} nodes have joined in {join_ms:.0} ms", nodes.len()));
+    let join_ms = millis(started_at.elapsed());
+    print_step(&format!("{} nodes have joined in {join_ms:.0} ms", nodes.len()));
 
     let mut errors = Vec::new();
     let mut check = |what: &str, summary: &Summary| {
-        say(&format!("  {what:<8}{summary}"));
+        print_step(&format!("  {what:<8}{summary}"));
         if summary.failed > 0 {
             errors.push(format!("{} {what} failed", summary.failed));
         }
@@ -140,16 +136,15 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     check("puts", &puts);
     check("gets", &gets);
 
-    let (began, total) = (Instant::now(), Some(content.len() as u64));
+    let (started_at, total) = (Instant::now(), Some(content.len() as u64));
     let bar = Progress::bytes("storing the file", total);
     let writer = nodes[nodes.len() - 1].files();
-    let put = writer.put(&content[..], FileOptions::default(), |done| {
-        bar.reach(done.bytes, None);
-    });
-    let put = put.await.map_err(|error| Failure::negative(error.to_string()))?;
-    let put_ms = millis(began.elapsed());
+    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
+    let put = writer.put(&content[..], FileOptions::default(), report);
+    let put = put.await.map_err(Failure::new)?;
+    let put_ms = millis(started_at.elapsed());
     drop(bar);
-    say(&format!(
+    print_step(&format!(
         "{} were stored in {put_ms:.0} ms: {} chunks, each at {} nodes or more",
         DecimalBytes(put.bytes),
         put.chunks,
@@ -159,27 +154,28 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
     // The first node stays, since it is the bootstrap node of the others.
     let killed = (nodes.len() as f64 * args.kill).round() as usize;
     for node in nodes.drain(1..=killed) {
-        // It stops sending first, so that no packet announces its end. This returns false only without QUIC.
+        // The node stops sending before it is dropped, so that its peers are not notified. This returns false only without QUIC.
         let _ = node.silence();
     }
-    say(&format!("{killed} nodes were killed without notice"));
+    print_step(&format!("{killed} nodes were killed without notice"));
     let (puts_after_kill, gets_after_kill) = load::puts_among_gets(&nodes, args.values.into()).await;
     check("puts", &puts_after_kill);
     check("gets", &gets_after_kill);
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     let bar = Progress::bytes("reading the file", total);
     let (mut copy, reader) = (Vec::new(), nodes[nodes.len() / 2].files());
-    let got = reader.get(put.key, &mut copy, FetchOptions::default(), |done| {
-        bar.reach(done.bytes, None);
-    });
-    match got.await {
+    let report = |done: files::Progress| bar.set_bytes(done.bytes, None);
+    match reader
+        .get(put.key, &mut copy, FetchOptions::default(), report)
+        .await
+    {
         Err(error) => errors.push(format!("the file could not be read back: {error}")),
         Ok(_) if copy != content => errors.push("the file that was read back differs".to_owned()),
         Ok(_) => {}
     }
     let error = (!errors.is_empty()).then(|| errors.join("; "));
-    let get_ms = millis(began.elapsed());
+    let get_ms = millis(started_at.elapsed());
     drop(bar);
     let text = match &error {
         None => format!("the others returned the file unchanged in {get_ms:.0} ms"),
@@ -204,40 +200,40 @@ async fn run(args: &Args, data: Option<&Path>) -> Result<(Answer, Vec<Node>, Str
         "put_ms": put_ms,
         "get_ms": get_ms,
     });
-    Ok((Answer::new(fields, text).negative_if(error.is_some()), nodes, key))
+    Ok((Output::new(fields, text).failed_if(error.is_some()), nodes, key))
 }
 
 /// Prints a step of the demo.
-fn say(text: &str) {
-    if !reply::is_quiet() {
-        reply::line(text);
+fn print_step(text: &str) {
+    if !output::is_quiet() {
+        output::print_line(text);
     }
 }
 
-/// Two test networks on one machine never meet.
-fn name() -> String {
+/// The name of the network, which differs between test networks on one machine.
+fn network_name() -> String {
     format!("testnet-{}", std::process::id())
 }
 
-/// The address of the first node, as an argument of commands.
-fn first(nodes: &[Node]) -> String {
-    nodes[0].local().address.sockets()[0].to_string()
+/// The address of the first node.
+fn first_address(nodes: &[Node]) -> SocketAddr {
+    nodes[0].local().address.sockets()[0]
 }
 
 async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> {
     let bar = Progress::items("starting nodes", count);
     let builder = |number: usize| {
         let listen = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let builder = Node::builder().network(name()).listen(listen);
+        let builder = Node::builder().network(network_name()).listen(listen);
         match data {
             Some(data) => builder.data(data.join(number.to_string())),
             None => builder,
         }
     };
     let mut nodes = vec![builder(0).spawn().await?];
-    let peer: Peer = first(&nodes).parse().map_err(Failure::usage)?;
+    let peer = first_address(&nodes);
     let joining = (1..count).map(|number| {
-        let builder = builder(number).bootstrap(peer.clone());
+        let builder = builder(number).bootstrap(peer);
         async move {
             let node = builder.spawn().await?;
             node.joined().await?;
@@ -250,7 +246,7 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
     let mut joining = stream::iter(joining).buffered(MAX_JOINING);
     while let Some(node) = joining.try_next().await? {
         nodes.push(node);
-        bar.count(nodes.len(), count);
+        bar.set_count(nodes.len(), count);
     }
     // A new node enters routing tables only after it has answered their PINGs.
     for node in &nodes {
@@ -261,12 +257,12 @@ async fn start(count: usize, data: Option<&Path>) -> Result<Vec<Node>, Failure> 
 
 /// Waits until a node has no queries and no requests in flight.
 async fn wait_until_idle(node: &Node) -> Result<(), Failure> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let stats = node.stats().await?.core;
-        if stats.queries + stats.in_flight == 0 || began.elapsed() >= IDLE_WITHIN {
+        if stats.queries + stats.in_flight == 0 || started_at.elapsed() >= IDLE_TIMEOUT {
             return Ok(());
         }
-        tokio::time::sleep(IDLE_CHECK).await;
+        tokio::time::sleep(IDLE_POLL_INTERVAL).await;
     }
 }

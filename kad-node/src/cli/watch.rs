@@ -9,14 +9,15 @@ use kad_node::{Change, Node, WatchOptions};
 use serde_json::{Value, json};
 
 use super::arguments::ClientArgs;
-use super::client::join_and;
+use super::client::{dht_client, with_own_node};
+use super::format::{date, hex, until};
 use super::mutable::RecordArgs;
-use super::parse::{date, hex, parse_count, parse_duration, until};
-use super::reply::{self, Answer, Failure};
+use super::output::{self, CommandResult, Failure, Output};
+use super::parse::{parse_count, parse_duration};
 use super::untrusted::Untrusted;
 
-/// Characters of a value that a line of text has.
-const SHOWN: usize = 120;
+/// Characters of a value that are printed without `--json`.
+const SHOWN_CHARS: usize = 120;
 
 #[derive(Debug, Args)]
 #[command(
@@ -39,11 +40,11 @@ pub(crate) struct WatchArgs {
     client: ClientArgs,
 }
 
-pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
-    join_and(&args.client.join().await?, async |node| {
+pub(crate) async fn watch(args: WatchArgs) -> CommandResult {
+    with_own_node(dht_client(&args.client.settings().await?)?, async |node| {
         let digits = NodeId::from_bytes(*args.record.public_key.as_bytes());
         tokio::select! {
-            answer = print_changes(node, &args) => answer,
+            output = print_changes(node, &args) => output,
             Ok(Some(_)) = node.find_node(digits) => Err(Failure::usage(
                 "this is the id of a node; give its public key, which 'kad-node key show' prints beside it",
             )),
@@ -52,12 +53,10 @@ pub(crate) async fn watch(args: WatchArgs) -> Result<Answer, Failure> {
     .await
 }
 
-async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure> {
+async fn print_changes(node: &Node, args: &WatchArgs) -> CommandResult {
     let key = mutable_key(&args.record.public_key, args.record.salt.as_bytes());
-    let options = WatchOptions::default();
-    let options = options
-        .after(args.after)
-        .every(options.soonest.min(args.every), args.every);
+    let options = WatchOptions::default().after(args.after);
+    let options = options.every(options.soonest.min(args.every), args.every);
     let mut watch = node.watch(key, options);
     let (mut changes, mut is_failing) = (0, false);
     while args.count.is_none_or(|count| changes < count) {
@@ -65,7 +64,7 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure>
             Some(Ok(change)) => {
                 is_failing = false;
                 changes += 1;
-                reply::try_line(match reply::is_json() {
+                output::try_print_line(match output::is_json() {
                     true => fields(&change).to_string(),
                     false => text(&change),
                 })?;
@@ -73,13 +72,13 @@ async fn print_changes(node: &Node, args: &WatchArgs) -> Result<Answer, Failure>
             // Only the first of several errors in a row is printed.
             Some(Err(error)) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    reply::aside(&format!("{error}; trying again"));
+                    output::eprint_line(&format!("{error}; trying again"));
                 }
             }
             None => break,
         }
     }
-    Ok(Answer::new(json!({ "changes": changes }), String::new()))
+    Ok(Output::json_only(json!({ "changes": changes })))
 }
 
 fn fields(change: &Change) -> Value {
@@ -105,8 +104,8 @@ fn text(change: &Change) -> String {
         return format!("version {} deleted", change.seq());
     };
     let text = String::from_utf8_lossy(&version.value);
-    let mut shown: String = text.chars().take(SHOWN).collect();
-    if text.chars().nth(SHOWN).is_some() {
+    let mut shown: String = text.chars().take(SHOWN_CHARS).collect();
+    if text.chars().nth(SHOWN_CHARS).is_some() {
         shown.push('…');
     }
     let (seq, bytes, expires) = (version.seq, version.value.len(), until(version.expires));

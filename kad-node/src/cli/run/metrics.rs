@@ -1,6 +1,5 @@
 //! `--metrics`: counters of the node for Prometheus, over HTTP.
 
-use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,14 +17,14 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::cli::reply::Failure;
-use crate::cli::status::{Disk, Running, problems};
+use crate::cli::output::Failure;
+use crate::cli::status::{Disk, RunningNode, problems};
 
 /// Requests that are answered at a time; further connections wait.
 const MAX_REQUESTS: usize = 8;
 
 /// Limit on the time to read a request and to write its answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The text format of Prometheus.
 const FORMAT: &str = "text/plain; version=0.0.4";
@@ -43,7 +42,7 @@ pub(super) async fn listen(address: SocketAddr) -> Result<TcpListener, Failure> 
 }
 
 /// Answers requests until the node stops.
-pub(super) async fn serve(listener: TcpListener, running: Running) {
+pub(super) async fn serve(listener: TcpListener, running: RunningNode) {
     let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
     while let Ok(permit) = permits.clone().acquire_owned().await {
         let stream = match listener.accept().await {
@@ -51,7 +50,7 @@ pub(super) async fn serve(listener: TcpListener, running: Running) {
             // The process has too many open files.
             Err(error) => {
                 tracing::warn!(%error, "a request for metrics could not be accepted");
-                tokio::time::sleep(ANSWER_WITHIN).await;
+                tokio::time::sleep(REQUEST_TIMEOUT).await;
                 continue;
             }
         };
@@ -63,13 +62,13 @@ pub(super) async fn serve(listener: TcpListener, running: Running) {
                 .keep_alive(false)
                 .serve_connection(TokioIo::new(stream), service);
             // A client that is slow or sends no HTTP gets no answer.
-            let _ = timeout(ANSWER_WITHIN, serving).await;
+            let _ = timeout(REQUEST_TIMEOUT, serving).await;
             drop(permit);
         });
     }
 }
 
-async fn respond(request: Request<Incoming>, running: &Running) -> Result<Response<String>, Infallible> {
+async fn respond(request: Request<Incoming>, running: &RunningNode) -> hyper::http::Result<Response<String>> {
     let (status, body) = match request.uri().path() {
         "/metrics" => match text(running).await {
             Ok(text) => (StatusCode::OK, text),
@@ -77,16 +76,12 @@ async fn respond(request: Request<Incoming>, running: &Running) -> Result<Respon
         },
         _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".to_owned()),
     };
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response
-        .headers_mut()
-        .insert(CONTENT_TYPE, FORMAT.parse().expect("it is printable"));
-    Ok(response)
+    let response = Response::builder().status(status);
+    response.header(CONTENT_TYPE, FORMAT).body(body)
 }
 
 /// All metrics. Names that end in `_total` are counters since the start, the others are gauges.
-async fn text(running: &Running) -> Result<String, NodeError> {
+async fn text(running: &RunningNode) -> Result<String, NodeError> {
     let node = &running.node;
     let stats = node.stats().await?;
     let (core, transport, storage) = (&stats.core, &stats.transport, &stats.storage);
@@ -139,10 +134,7 @@ async fn text(running: &Running) -> Result<String, NodeError> {
             let _ = writeln!(text, "{}{name} {value}", head(name, help));
         }
     }
-    text.push_str(&head(
-        "kad_records_refused_total",
-        "Refused records of peers, by reason",
-    ));
+    text += &head("kad_records_refused_total", "Refused records of peers, by reason");
     for (reason, count) in core.refused.by_name() {
         let _ = writeln!(text, "kad_records_refused_total{{reason=\"{reason}\"}} {count}");
     }
