@@ -14,8 +14,8 @@
 //! The transport knows no Kademlia message and has no request timeout. It repeats a request only if a pooled connection
 //! turns out to be dead. It uses neither 0-RTT nor resumption, as both allow replays.
 //!
-//! The files of this folder serve DHT requests only. `peer` adds NAT traversal and connections by id; the
-//! two meet in [`QuicTransport`], and the folder knows the rest only as an `Extension`.
+//! The submodules serve DHT requests only. The module `peer` adds NAT traversal and connections by id through the trait
+//! `Extension`, and [`QuicTransport`] combines both.
 //!
 //! [`QuicLimits`] bounds all resources. A peer may also have four of the largest frames in flight on a connection, and
 //! this node keeps eight unacknowledged ones for it.
@@ -34,6 +34,7 @@ pub(crate) mod endpoint;
 pub(crate) mod error;
 pub(crate) mod extension;
 mod frame;
+mod gauge;
 pub(crate) mod pool;
 pub(crate) mod rpc;
 pub(crate) mod socket;
@@ -72,14 +73,18 @@ pub use crate::peer::session::path::{PathKind, PathReport};
 
 use self::clock::Clock;
 use self::counters::SocketCounters;
+use self::dials::Dials;
 use self::endpoint::Setup;
-use self::extension::Extension;
+use self::pool::Pool;
 use self::socket::{DemuxSocket, Socket};
 use self::state::{Queues, Request, TransportState};
+use self::tasks::Tasks;
+use crate::mutex::Mutex;
 use crate::nat::candidates::{Candidate, CandidateKind};
 use crate::nat::reachability::Role;
 use crate::nat::relay::RelayStats;
 use crate::peer::{self, Hooks, PeerNetwork};
+use crate::semaphore::FairSemaphore;
 use crate::transport::{Answer, Inbound, MAX_FRAME, Transport, TransportStats, WireAddress as _};
 use crate::wire::Scope;
 use crate::wire::peer_record::PeerRecord;
@@ -96,7 +101,7 @@ pub struct QuicConfig {
     pub secret: Option<NetworkSecret>,
     /// Addresses to listen on: at most one of each address family. Port zero is any free port.
     pub listen: Vec<SocketAddr>,
-    /// A socket that takes the place of UDP, and of `listen`. Default none.
+    /// A custom socket to use instead of UDP; `listen` is then ignored. Default none.
     pub socket: Option<Arc<dyn DatagramSocket>>,
     /// Resource limits.
     pub limits: QuicLimits,
@@ -144,7 +149,7 @@ pub struct QuicStats {
     pub slow_streams: u64,
     /// Refused streams on application connections: too many, too slow, or against the protocol.
     pub refused_streams: u64,
-    /// Handshakes that had to prove their address by a Retry.
+    /// Handshakes that had to validate their address with a Retry.
     pub retries: u64,
     /// Requests of peers about NAT traversal.
     pub reach_requests: u64,
@@ -158,68 +163,64 @@ impl QuicTransport {
     /// # Errors
     /// If a socket cannot be opened. Nothing stays open.
     pub fn bind(config: QuicConfig) -> Result<Self, BindError> {
-        let QuicConfig {
-            keypair,
-            network,
-            secret,
-            listen,
-            socket,
-            limits,
-            reach,
-        } = config;
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
-        let is_udp = socket.is_none();
-        let opened = match socket {
-            Some(socket) => vec![Socket::custom(socket)],
-            None => Socket::open_all(&listen)?,
+        let opened = match &config.socket {
+            Some(socket) => vec![Socket::custom(socket.clone())],
+            None => Socket::open_all(&config.listen)?,
         };
         let first = opened.first().ok_or(BindError::NoAddress)?.address;
 
+        let (keypair, limits) = (&config.keypair, config.limits);
         let id = keypair.node_id();
-        let setup = Setup::new(&keypair, network, secret, &limits)?;
-        let (sockets, clock) = (Arc::new(SocketCounters::default()), Clock::new());
+        let setup = Setup::new(keypair, config.network, config.secret, &limits)?;
+        let (sockets, clock, tasks) = (Arc::new(SocketCounters::default()), Clock::new(), Tasks::new());
+        let token = tasks.token().expect("the tracker is new, so it is not closed");
         let hooks = Arc::new(Hooks::new(sockets.clone(), clock));
-        let (dht, requests) = mpsc::channel(limits.inbound_requests.max(1));
-        let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
-        let mut state = TransportState::new(
-            id,
-            limits,
-            setup,
-            sockets.clone(),
-            clock,
-            hooks.clone(),
-            Queues { dht, nat },
-        );
-        state.is_udp = is_udp;
-        let state = Arc::new(state);
-        let Some(alive) = state.tasks.token() else {
-            return Err(BindError::NoAddress);
-        };
-
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
         for socket in opened {
             let address = socket.address;
-            let extension: Arc<dyn Extension> = hooks.clone();
-            let socket = DemuxSocket::wrap(socket, sockets.clone(), extension, alive.clone());
-            let endpoint = state
-                .setup
-                .endpoint(socket)
-                .map_err(|e| BindError::of_io(address, e))?;
-            bound.push(endpoint.local_addr().map_err(|e| BindError::of_io(address, e))?);
+            let failed = |e| BindError::of_io(address, e);
+            let socket = DemuxSocket::wrap(socket, sockets.clone(), hooks.clone(), token.clone());
+            let endpoint = setup.endpoint(socket).map_err(failed)?;
+            bound.push(endpoint.local_addr().map_err(failed)?);
             endpoints.push(endpoint);
         }
         let reachable: Vec<_> = bound.iter().copied().map(reachable).collect();
-        state.endpoints.lock().clone_from(&endpoints);
-        let peers = PeerNetwork::start(&state, &hooks, reach, &keypair, bound, nat_requests, &alive);
+
+        let (dht, requests) = mpsc::channel(limits.inbound_requests.max(1));
+        let (nat, nat_requests) = mpsc::channel(peer::MAX_NAT_REQUESTS);
+        let state = Arc::new(TransportState {
+            local: id,
+            pool: Pool::new(id, limits.connections),
+            proven: FairSemaphore::new(limits.pending_handshakes),
+            unproven: FairSemaphore::new(limits.pending_handshakes),
+            dials: Dials::new(limits.dials),
+            limits,
+            is_udp: config.socket.is_none(),
+            setup,
+            sockets,
+            clock,
+            tasks,
+            extension: hooks.clone(),
+            endpoints: Mutex::new(endpoints.clone()),
+            queues: Mutex::new(Some(Queues { dht, nat })),
+            reached: Default::default(),
+            counters: Default::default(),
+            duplicates: Default::default(),
+            connections: Default::default(),
+            admitted: Default::default(),
+            handshakes: Default::default(),
+        });
+        let peers = PeerNetwork::start(&state, &hooks, config.reach, keypair, bound, nat_requests, &token);
         let peers = peers.map_err(|e| BindError::of_io(first, e))?;
         for endpoint in endpoints {
-            tokio::spawn(accept::listen(state.clone(), endpoint, alive.clone()));
+            tokio::spawn(accept::listen(state.clone(), endpoint, token.clone()));
         }
         Ok(Self {
             state,
             peers,
             id,
-            network,
+            network: config.network,
             address: QuicAddress::new(&reachable).unwrap_or_else(|| first.into()),
             requests: tokio::sync::Mutex::new(requests),
         })
@@ -242,7 +243,7 @@ impl QuicTransport {
     /// the peer.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up; a path that was opened stays for half a minute.
+    /// Dropping the future cancels the attempt. A path that was opened stays open for [`QuicLimits::path_linger`].
     pub async fn connect_at(
         &self,
         to: &Contact<QuicAddress>,
@@ -278,7 +279,7 @@ impl QuicTransport {
     /// the peer.
     ///
     /// # Cancel safety
-    /// Dropping the future gives up; a path that was opened stays for half a minute.
+    /// Dropping the future cancels the attempt. A path that was opened stays open for [`QuicLimits::path_linger`].
     pub async fn connect(
         &self,
         to: NodeId,
@@ -289,7 +290,8 @@ impl QuicTransport {
             .await
     }
 
-    /// The same with addresses from third parties, which are necessary to find a peer in the local network.
+    /// Like [`connect`](Self::connect), with addresses from third parties. These are necessary to find a peer in the
+    /// local network.
     ///
     /// # Errors
     /// As [`connect`](Self::connect).
@@ -317,8 +319,8 @@ impl QuicTransport {
         peer::connect::update(&self.peers, peer, peer_record, hints);
     }
 
-    /// The local network has changed. Existing paths may be dead, so new ones are tried and preferred until an old one
-    /// answers.
+    /// Reports a change of the local network. Existing paths may be dead, so new ones are tried and preferred until
+    /// an old one answers.
     pub fn network_changed(&self) {
         self.peers.network_changed();
     }
@@ -355,6 +357,13 @@ impl QuicTransport {
             relay: self.peers.relay_stats(),
         }
     }
+
+    /// Closes everything. The endpoints still have to notify the peers.
+    fn shut(&self) -> Vec<Endpoint> {
+        self.state.tasks.end();
+        let relayed = self.peers.shut();
+        relayed.into_iter().chain(self.state.shut()).collect()
+    }
 }
 
 impl Transport for QuicTransport {
@@ -364,7 +373,7 @@ impl Transport for QuicTransport {
 
     /// The id and the bound addresses.
     ///
-    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can tell which address
+    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can observe which address
     /// reaches this machine.
     fn local(&self) -> Contact<QuicAddress> {
         Contact::new(self.id, self.address.clone())
@@ -378,15 +387,11 @@ impl Transport for QuicTransport {
     /// address that answered first.
     async fn identify(&self, address: &QuicAddress) -> Result<Contact<QuicAddress>, QuicError> {
         let link = dial::dial(&self.state, address, None).await?;
-        let link = link.link();
-        Ok(Contact::new(
-            link.peer,
-            if link.dialled {
-                link.at.into()
-            } else {
-                address.clone()
-            },
-        ))
+        let address = match link.dialled {
+            true => link.at.into(),
+            false => address.clone(),
+        };
+        Ok(Contact::new(link.peer, address))
     }
 
     async fn request(&self, to: &Contact<QuicAddress>, frame: Bytes) -> Result<Answer, QuicError> {
@@ -402,26 +407,17 @@ impl Transport for QuicTransport {
         if frame.len() > MAX_FRAME {
             return Err(QuicError::FrameTooLarge { size: frame.len() });
         }
-        let (link, warm) = dial::get_or_dial(&self.state, to).await?;
-        let asked = rpc::ask_reporting(&self.state, &link, rpc::STREAM_RPC, frame.clone(), progress);
-        let broken = match asked.await {
-            Ok((frame, took)) => return Ok(Answer { frame, warm, took }),
-            Err(broken) => broken,
-        };
-        if self.state.tasks.token().is_none() {
-            return Err(QuicError::Closed);
-        }
-        if !(warm && broken.before_answer) {
-            return Err(broken.error);
-        }
-        // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
-        self.state.pool.remove(link.link());
-        drop(link);
-        let (link, warm) = dial::get_or_dial(&self.state, to).await?;
-        match rpc::ask_reporting(&self.state, &link, rpc::STREAM_RPC, frame, progress).await {
-            Ok((frame, took)) => Ok(Answer { frame, warm, took }),
-            Err(_) if self.state.tasks.token().is_none() => Err(QuicError::Closed),
-            Err(broken) => Err(broken.error),
+        let (state, mut may_retry) = (&self.state, true);
+        loop {
+            let (link, warm) = dial::get_or_dial(state, to).await?;
+            match rpc::ask_reporting(state, &link, rpc::STREAM_RPC, frame.clone(), progress).await {
+                Ok((frame, took)) => return Ok(Answer { frame, warm, took }),
+                Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
+                // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
+                Err(e) if e.before_answer && warm && may_retry => state.pool.remove(link.link()),
+                Err(e) => return Err(e.error),
+            }
+            may_retry = false;
         }
     }
 
@@ -433,12 +429,10 @@ impl Transport for QuicTransport {
             return None;
         }
         let link = self.state.pool.open(&to.id)?;
-        let met = link.link().at;
-        let asked = to.address.sockets();
         // An inbound connection may come from another port than the server's.
-        let at = match asked {
-            [one] if !link.link().dialled => *one,
-            _ => met,
+        let at = match to.address.sockets() {
+            [one] if !link.dialled => *one,
+            _ => link.at,
         };
         let address = self.state.with_other_family(&to.id, at.into());
         (address != to.address).then_some(address)
@@ -456,7 +450,7 @@ impl Transport for QuicTransport {
         self.requests.lock().await.recv().await
     }
 
-    /// Closes all connections and waits until the peers know and all tasks have ended, but at most two seconds. The
+    /// Closes all connections and waits until the peers are notified and all tasks have ended, but at most two seconds. The
     /// ports are free afterwards, unless a [`QuicReply`] is still held.
     async fn close(&self) {
         let endpoints = self.shut();
@@ -476,7 +470,7 @@ impl Transport for QuicTransport {
     fn stats(&self) -> TransportStats {
         let counters = &self.state.counters;
         TransportStats {
-            connections: counters.connections.load(Relaxed),
+            connections: self.state.connections.get() as u64,
             dialled: counters.dialled.load(Relaxed),
             accepted: counters.accepted.load(Relaxed),
             refused: counters.refused.load(Relaxed),
@@ -500,15 +494,6 @@ impl fmt::Debug for QuicTransport {
             .field("id", &self.id)
             .field("address", &self.address)
             .finish_non_exhaustive()
-    }
-}
-
-impl QuicTransport {
-    /// Closes everything. The endpoints still have to notify the peers.
-    fn shut(&self) -> Vec<Endpoint> {
-        self.state.tasks.end();
-        let relayed = self.peers.shut();
-        relayed.into_iter().chain(self.state.shut()).collect()
     }
 }
 

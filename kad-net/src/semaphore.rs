@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::mutex::Mutex;
 use kad_core::{Source, has_share};
 
-/// Permits for work that is not interrupted for newcomers: handshakes, paths, forwarded ports.
+/// Permits for work that cannot be evicted: handshakes, paths, forwarded ports.
 /// [`has_share`] decides which hosts get one.
 #[derive(Debug)]
 pub struct FairSemaphore {
@@ -14,7 +14,7 @@ pub struct FairSemaphore {
 }
 
 impl FairSemaphore {
-    /// A pool of `most` permits.
+    /// A semaphore with `most` permits.
     #[must_use]
     pub fn new(most: usize) -> Arc<Self> {
         Arc::new(Self {
@@ -41,8 +41,8 @@ impl FairSemaphore {
 
     /// The number of permits that a host holds.
     #[must_use]
-    pub fn held_by(&self, source: Source) -> u64 {
-        self.taken.lock().iter().filter(|held| **held == source).count() as u64
+    pub fn held_by(&self, source: Source) -> usize {
+        self.taken.lock().iter().filter(|held| **held == source).count()
     }
 }
 

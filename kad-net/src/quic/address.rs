@@ -43,35 +43,27 @@ impl QuicAddress {
 
     /// The order in which they are dialled: address families alternate (RFC 8305, section 4), beginning with `first`.
     pub(crate) fn racing_order(&self, first: Family) -> Vec<SocketAddr> {
-        let (mut v4, mut v6): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(SocketAddr::is_ipv4);
-        v4.reverse();
-        v6.reverse();
-        let mut order = Vec::with_capacity(self.0.len());
-        while !(v4.is_empty() && v6.is_empty()) {
-            match first {
-                Family::V6 => order.extend(v6.pop().into_iter().chain(v4.pop())),
-                Family::V4 => order.extend(v4.pop().into_iter().chain(v6.pop())),
-            }
-        }
-        order
+        let is_first = |socket: &SocketAddr| Family::of(socket.ip()) == first;
+        let (first, second): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(is_first);
+        let pairs = (0..self.0.len()).flat_map(|i| [first.get(i), second.get(i)]);
+        pairs.flatten().copied().collect()
+    }
+
+    /// The first socket address of this family.
+    pub(crate) fn socket_of(&self, family: Family) -> Option<SocketAddr> {
+        self.0.iter().copied().find(|at| Family::of(at.ip()) == family)
     }
 }
 
 impl Address for QuicAddress {
     /// The groups of the first socket address.
     fn groups(&self) -> Option<AddressGroups> {
-        self.0
-            .first()
-            .and_then(|socket| AddressGroups::of_ip(socket.ip()))
+        AddressGroups::of_ip(self.0.first()?.ip())
     }
 
     /// The groups of all socket addresses, as all are dialled.
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
-        let mut all = [None; MAX_HOSTS];
-        for (groups, socket) in all.iter_mut().zip(self.0.iter()) {
-            *groups = AddressGroups::of_ip(socket.ip());
-        }
-        all
+        std::array::from_fn(|i| AddressGroups::of_ip(self.0.get(i)?.ip()))
     }
 }
 
@@ -148,7 +140,7 @@ pub(crate) fn canonical(socket: SocketAddr) -> SocketAddr {
     SocketAddr::new(socket.ip().to_canonical(), socket.port())
 }
 
-/// The /64 of virtual addresses: unique local (RFC 4193) and drawn at random, so that it is in no network.
+/// The /64 of virtual addresses: unique local (RFC 4193) and randomly generated, so that it is in no network.
 pub(crate) const VIRTUAL_PREFIX: u128 = 0xfd37_c2a8_91e5_0001 << 64;
 
 /// Whether an address exists only inside of this node, where it stands for a path that is not one UDP address.

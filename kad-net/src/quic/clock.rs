@@ -17,7 +17,7 @@ impl Clock {
         Instant::from_micros(u64::try_from(self.0.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// The same instant for a timer.
+    /// Converts an instant for a tokio timer.
     pub(crate) fn at(self, instant: Instant) -> tokio::time::Instant {
         self.0 + Duration::from_micros(instant.as_micros())
     }

@@ -9,8 +9,8 @@ pub struct QuicLimits {
     /// five minutes. Full: the address group with the most connections loses its least recently used one. A quarter is
     /// reserved for connections that this node dialled. Half as many again may be closing after their last requests.
     pub connections: usize,
-    /// Whether connections from one loopback address count as those of one host, and large frames on loopback take
-    /// turns as on an uplink. Default no, as whole test networks share loopback.
+    /// Whether connections from one loopback address count as those of one host, and large frames on loopback are
+    /// paced as on an uplink. Default `false`, as whole test networks share loopback.
     pub limit_loopback: bool,
     /// Concurrent requests of one peer on one connection. Default 64: more than any node sends at once. Full: the
     /// peer's transport waits.
@@ -21,8 +21,8 @@ pub struct QuicLimits {
     pub inbound_requests: usize,
     /// Concurrent inbound handshakes. Default 256: about a quarter of a second of work for one core. Full: refused.
     pub pending_handshakes: usize,
-    /// Concurrent inbound handshakes above which a stateless Retry must prove each new address. Default 32: an idle
-    /// node has one or two. Above two handshakes from one address, that address needs the proof in any case.
+    /// Concurrent inbound handshakes above which a stateless Retry must validate each new address. Default 32: an idle
+    /// node has one or two. Above two handshakes from one address, that address is validated in any case.
     pub retry_above: usize,
     /// Concurrent outbound dials. Default 64. Full: further ones wait, within `handshake_timeout`.
     pub dials: usize,
@@ -36,7 +36,7 @@ pub struct QuicLimits {
     /// Time for an inbound request from the opening of its stream to its end, and for a peer to read an answer. Default
     /// 10 seconds.
     pub stream_deadline: Duration,
-    /// Whether connections probe for a larger MTU than 1200 bytes. Default no, as the probes cost short connections
+    /// Whether connections probe for a larger MTU than 1200 bytes. Default `false`, as the probes cost short connections
     /// more than they gain.
     pub mtu_discovery: bool,
     /// How long application connections wait for another path when the last one is lost, and for a peer that

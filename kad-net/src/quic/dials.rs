@@ -1,4 +1,4 @@
-//! Limits concurrent dials, and those without an answer.
+//! Limits concurrent dials, with a slow start for unanswered ones.
 //!
 //! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a router with an
 //! uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials wait for their first answer, and
@@ -10,25 +10,23 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Dials that may wait for their first answer in the beginning: 6 KB, which such a router buffers.
+use super::error::QuicError;
+
+/// Initial limit on unanswered dials: 6 KB, which such a router buffers.
 const FIRST: usize = 5;
 
-/// Answers after which one more dial may wait.
+/// Answers after which that limit grows by one.
 const ANSWERS: usize = 4;
 
 /// Time after which a dial without an answer no longer counts, as its packet has left all queues.
 const UNANSWERED: Duration = Duration::from_millis(250);
 
 pub(crate) struct Dials {
-    /// Most concurrent dials.
     limit: usize,
     under_way: Semaphore,
     unanswered: Semaphore,
     answers: AtomicUsize,
 }
-
-/// The transport is closed.
-pub(crate) struct Closed;
 
 impl Dials {
     pub(crate) fn new(limit: usize) -> Self {
@@ -41,31 +39,22 @@ impl Dials {
         }
     }
 
-    /// Runs a dial once the limits allow it. `passes_uplink` is false for dials within this machine and the few of
-    /// applications, which do not wait for the answers of others.
-    pub(crate) async fn run<T, E>(
+    /// Runs a dial once the limits allow it. The slow start applies only if `passes_uplink`, which is false for
+    /// loopback and for the few dials of applications.
+    pub(crate) async fn run<T>(
         &self,
         passes_uplink: bool,
-        dial: impl Future<Output = Result<T, E>>,
-    ) -> Result<Result<T, E>, Closed> {
-        let _under_way = self.under_way.acquire().await.map_err(|_| Closed)?;
-        if !passes_uplink {
-            return Ok(dial.await);
-        }
-        let unanswered = self.unanswered.acquire().await.map_err(|_| Closed)?;
+        dial: impl Future<Output = Result<T, QuicError>>,
+    ) -> Result<T, QuicError> {
+        let _permit = self.under_way.acquire().await.map_err(|_| QuicError::Closed)?;
         tokio::pin!(dial);
-        match timeout(UNANSWERED, &mut dial).await {
-            Ok(dialled) => {
-                if dialled.is_ok() {
-                    self.on_answer();
-                }
-                Ok(dialled)
-            }
-            Err(_) => {
-                drop(unanswered);
-                Ok(dial.await)
+        if passes_uplink {
+            let _permit = self.unanswered.acquire().await.map_err(|_| QuicError::Closed)?;
+            if let Ok(result) = timeout(UNANSWERED, &mut dial).await {
+                return result.inspect(|_| self.on_answer());
             }
         }
+        dial.await
     }
 
     fn on_answer(&self) {
@@ -91,7 +80,7 @@ mod tests {
 
     use super::*;
 
-    /// The most dials that wait at the same time, if each of the given number takes this long.
+    /// Runs `count` dials that each take this long, and returns the peak number of concurrent ones.
     async fn most_at_once(dials: &Dials, count: usize, takes: Duration) -> u32 {
         let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
         let all = (0..count).map(|_| {
@@ -99,10 +88,10 @@ mod tests {
                 most.fetch_max(now.fetch_add(1, Relaxed) + 1, Relaxed);
                 sleep(takes).await;
                 now.fetch_sub(1, Relaxed);
-                Ok::<_, ()>(())
+                Ok(())
             })
         });
-        assert!(join_all(all).await.iter().all(|one| matches!(one, Ok(Ok(())))));
+        assert!(join_all(all).await.iter().all(Result::is_ok));
         most.into_inner()
     }
 

@@ -59,81 +59,55 @@ pub(crate) fn first_for(local: NodeId, peer: NodeId) -> Family {
     }
 }
 
-/// The addresses at which this node has reached peers, in each address family. They may be passed on to others; claimed
-/// addresses are dialled first.
+/// The addresses at which this node has reached peers, in each address family. Only these are passed on to others; an
+/// address that is merely claimed has to be dialled first.
 #[derive(Default)]
 pub(crate) struct AddressBook(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    peers: BTreeMap<NodeId, PeerAddresses>,
+    /// For each [`Family`], the address and when the peer was reached there.
+    peers: BTreeMap<NodeId, [Option<(SocketAddr, Instant)>; 2]>,
     claims: VecDeque<(NodeId, SocketAddr)>,
 }
 
-#[derive(Default)]
-struct PeerAddresses {
-    v4: Option<(SocketAddr, Instant)>,
-    v6: Option<(SocketAddr, Instant)>,
-}
-
-impl PeerAddresses {
-    const fn of(&self, family: Family) -> Option<(SocketAddr, Instant)> {
-        match family {
-            Family::V4 => self.v4,
-            Family::V6 => self.v6,
-        }
-    }
-
-    fn last(&self) -> Option<Instant> {
-        let at = |place: Option<(SocketAddr, Instant)>| place.map(|(_, at)| at);
-        at(self.v4).max(at(self.v6))
-    }
-}
-
 impl AddressBook {
-    /// A dial to this address reached the authenticated peer.
+    /// Records that a dial to this address reached the authenticated peer.
     pub(crate) fn note(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        let mut inner = self.0.lock();
-        let peers = &mut inner.peers;
+        let peers = &mut self.0.lock().peers;
         if peers.len() >= MAX_PEERS && !peers.contains_key(&peer) {
-            let oldest = peers.iter().min_by_key(|(_, places)| places.last());
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
+            let oldest = peers
+                .iter()
+                .min_by_key(|(_, entries)| entries.iter().flatten().map(|(_, time)| time).max());
+            if let Some((&oldest, _)) = oldest {
                 peers.remove(&oldest);
             }
         }
-        let places = peers.entry(peer).or_default();
-        match Family::of(at.ip()) {
-            Family::V4 => places.v4 = Some((at, now)),
-            Family::V6 => places.v6 = Some((at, now)),
-        }
+        peers.entry(peer).or_default()[Family::of(at.ip()) as usize] = Some((at, now));
     }
 
-    /// The peer does not answer there any more.
+    /// Removes an address at which the peer no longer answers.
     pub(crate) fn forget(&self, peer: NodeId, at: SocketAddr) {
-        if let Some(places) = self.0.lock().peers.get_mut(&peer) {
-            let there = |place: &mut (SocketAddr, Instant)| place.0 == at;
-            // Neither address is known any more.
-            let _ = places.v4.take_if(there);
-            let _ = places.v6.take_if(there);
+        if let Some(entries) = self.0.lock().peers.get_mut(&peer) {
+            entries[Family::of(at.ip()) as usize].take_if(|(address, _)| *address == at);
         }
     }
 
     /// The address at which a peer was reached in this family.
     pub(crate) fn place(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
-        let (at, since) = self.0.lock().peers.get(peer)?.of(family)?;
+        let (at, since) = self.0.lock().peers.get(peer)?[family as usize]?;
         (now.since(since) < LIFETIME).then_some(at)
     }
 
-    /// The address of a peer in both families, if it was reached in the other one.
-    pub(crate) fn address(&self, now: Instant, peer: &NodeId, met: SocketAddr) -> Option<QuicAddress> {
-        let other = self.place(now, peer, Family::of(met.ip()).other())?;
-        QuicAddress::new(&[met, other])
+    /// `known` together with the peer's address in the other family, if it was reached there.
+    pub(crate) fn address(&self, now: Instant, peer: &NodeId, known: SocketAddr) -> Option<QuicAddress> {
+        let other = self.place(now, peer, Family::of(known.ip()).other())?;
+        QuicAddress::new(&[known, other])
     }
 
-    /// A claimed address of the peer in the other family.
+    /// Queues an unconfirmed address for a dial, unless the peer was already reached in that family.
     pub(crate) fn claim(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        let known = self.place(now, &peer, Family::of(at.ip())).is_some();
-        if known {
+        if self.place(now, &peer, Family::of(at.ip())).is_some() {
             return;
         }
         let claims = &mut self.0.lock().claims;
@@ -144,11 +118,10 @@ impl AddressBook {
         }
     }
 
-    /// Removes some claims, the oldest first.
-    pub(crate) fn take_claims(&self, most: usize) -> Vec<(NodeId, SocketAddr)> {
+    /// Removes up to `limit` claims, the oldest first.
+    pub(crate) fn take_claims(&self, limit: usize) -> Vec<(NodeId, SocketAddr)> {
         let claims = &mut self.0.lock().claims;
-        let taken = most.min(claims.len());
-        claims.drain(..taken).collect()
+        claims.drain(..limit.min(claims.len())).collect()
     }
 }
 
@@ -176,7 +149,7 @@ mod tests {
         assert_eq!(told(0, v4), "8.8.8.8:4001");
         reached.note(at(0), peer(1), v6);
         assert_eq!(told(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
-        assert_eq!(told(1, v6), "[2001:db8::1]:4001", "nobody reached it over IPv4");
+        assert_eq!(told(1, v6), "[2001:db8::1]:4001", "it was not reached over IPv4");
         reached.note(at(10), peer(1), v4);
         assert_eq!(told(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
         assert_eq!(told(3_600, v4), "8.8.8.8:4001", "too long ago");
@@ -207,11 +180,11 @@ mod tests {
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
         reached.note(at(0), peer(0), v6);
         let last = 2 * MAX_CLAIMS as u64;
-        // Where the first one is, is known.
+        // The address of the first peer is already confirmed.
         for n in std::iter::once(0).chain((1..=last).rev()) {
             reached.claim(at(1), peer(n), v6);
         }
-        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "what was said first");
+        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "the oldest claim");
         assert_eq!(reached.take_claims(usize::MAX / 2).len(), MAX_CLAIMS - 1);
         assert!(reached.take_claims(1).is_empty());
     }

@@ -4,13 +4,14 @@
 //! key. Both ends of a TLS session can export the same keying material (RFC 8446, section 7.5), and no third party can.
 //! Each end records it here; if the other end is not recorded soon, it is in another process.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use kad_core::NodeId;
 
-use super::tasks::TaskToken;
+use super::tasks::Tasks;
 use crate::mutex::Mutex;
 
 /// Handshakes with this node's key that are checked at once; further ones are not.
@@ -25,57 +26,42 @@ const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
 /// Handshakes with this node's key of which one end was recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Duplicates {
-    noted: Mutex<Vec<[u8; 32]>>,
+    noted: Mutex<HashSet<[u8; 32]>>,
     is_reported: AtomicBool,
 }
 
 impl Duplicates {
     /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
     /// in this process.
-    pub(crate) fn note(
-        self: &Arc<Self>,
-        connection: &quinn::Connection,
-        own: NodeId,
-        alive: Option<TaskToken>,
-    ) {
+    pub(crate) fn note(self: &Arc<Self>, connection: &quinn::Connection, local: NodeId, tasks: &Tasks) {
         let mut session = [0; 32];
         let exported = connection.export_keying_material(&mut session, LABEL, b"");
         if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(session) {
             return;
         }
         let (duplicates, at) = (self.clone(), connection.remote_address());
-        tokio::spawn(async move {
+        tasks.spawn(async move {
             tokio::time::sleep(OTHER_END_WITHIN).await;
             if duplicates.take(&session) && !duplicates.is_reported.swap(true, Relaxed) {
                 tracing::warn!(
-                    id = %own,
+                    id = %local,
                     %at,
                     "another node runs with the key of this one; if its data directory is a copy, stop the copy, delete the \
                      file 'key' there and start it again: it then gets an identity of its own"
                 );
             }
-            drop(alive);
         });
     }
 
-    /// Records a handshake unless its other end was recorded. Returns whether it did.
+    /// Records the first end of a handshake, or removes it when the second appears. Returns whether it was recorded.
     fn is_first_end(&self, session: [u8; 32]) -> bool {
-        if self.take(&session) {
-            return false;
-        }
         let mut noted = self.noted.lock();
-        let has_room = noted.len() < MAX_NOTED;
-        if has_room {
-            noted.push(session);
-        }
-        has_room
+        !noted.remove(&session) && noted.len() < MAX_NOTED && noted.insert(session)
     }
 
     /// Removes a handshake. Returns whether it was recorded.
     fn take(&self, session: &[u8; 32]) -> bool {
-        let mut noted = self.noted.lock();
-        let place = noted.iter().position(|one| one == session);
-        place.map(|place| noted.swap_remove(place)).is_some()
+        self.noted.lock().remove(session)
     }
 }
 

@@ -11,14 +11,13 @@ use quinn::crypto::rustls::QuicClientConfig;
 use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{
     AsyncUdpSocket, ClientConfig, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, IdleTimeout,
-    MtuDiscoveryConfig, ServerConfig, TokioRuntime, TransportConfig, VarInt,
+    MtuDiscoveryConfig, NoneTokenStore, ServerConfig, TokioRuntime, TransportConfig, VarInt,
 };
-use quinn::{NoneTokenStore, ValidationTokenConfig};
 
 use super::config::QuicLimits;
 use super::error::BindError;
 use super::tls::{NetworkSecret, Tls};
-use super::uplink::{MeasuredFactory, Uplink};
+use super::uplink::Uplink;
 use crate::transport::MAX_FRAME;
 
 /// What the endpoints of one transport share.
@@ -39,10 +38,12 @@ impl Setup {
         secret: Option<NetworkSecret>,
         limits: &QuicLimits,
     ) -> Result<Self, BindError> {
-        let tls = Tls::new(keypair, network, secret)?;
+        let tls = Tls::new(keypair, network, secret).map_err(|e| BindError::Certificate {
+            reason: e.to_string(),
+        })?;
         let uplink = Uplink::new(limits.limit_loopback);
         let mut transport = transport(limits);
-        transport.congestion_controller_factory(Arc::new(MeasuredFactory(uplink.clone())));
+        transport.congestion_controller_factory(uplink.clone());
         let transport = Arc::new(transport);
 
         let mut client = ClientConfig::new(tls.client);
@@ -53,9 +54,7 @@ impl Setup {
         let mut server = ServerConfig::with_crypto(tls.server);
         server.transport_config(transport);
         // Address validation tokens would save a rare Retry, but cost a frame on each connection.
-        let mut tokens = ValidationTokenConfig::default();
-        tokens.sent(0);
-        server.validation_token_config(tokens);
+        server.validation_token.sent(0);
         server.max_incoming(limits.pending_handshakes);
         server.incoming_buffer_size(INCOMING_BUFFER);
         server.incoming_buffer_size_total(INCOMING_BUFFER * limits.pending_handshakes as u64);
@@ -72,22 +71,6 @@ impl Setup {
     /// Creates an endpoint over a UDP socket.
     pub(crate) fn endpoint(&self, socket: Arc<dyn AsyncUdpSocket>) -> std::io::Result<Endpoint> {
         self.reset.endpoint_over(socket, Some(self.server.clone()), None)
-    }
-}
-
-impl ResetKey {
-    /// Creates an endpoint. `number` is the prefix of connection ids at endpoints whose connections change their path.
-    pub(crate) fn endpoint_over(
-        &self,
-        socket: Arc<dyn AsyncUdpSocket>,
-        server: Option<ServerConfig>,
-        number: Option<u16>,
-    ) -> std::io::Result<Endpoint> {
-        let mut config = EndpointConfig::new(Arc::new(self.clone()));
-        // The fixed bit distinguishes QUIC from other packets on the port.
-        config.grease_quic_bit(false);
-        config.cid_generator(move || Box::new(RandomIds::new(number)));
-        Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))
     }
 }
 
@@ -118,6 +101,20 @@ fn transport(limits: &QuicLimits) -> TransportConfig {
 pub(crate) struct ResetKey([u8; 32]);
 
 impl ResetKey {
+    /// Creates an endpoint. `number` is the prefix of connection ids at endpoints whose connections change their path.
+    pub(crate) fn endpoint_over(
+        &self,
+        socket: Arc<dyn AsyncUdpSocket>,
+        server: Option<ServerConfig>,
+        number: Option<u16>,
+    ) -> std::io::Result<Endpoint> {
+        let mut config = EndpointConfig::new(Arc::new(self.clone()));
+        // The fixed bit distinguishes QUIC from other packets on the port.
+        config.grease_quic_bit(false);
+        config.cid_generator(move || Box::new(RandomIds::new(number)));
+        Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime))
+    }
+
     fn mac(&self, data: &[u8]) -> [u8; 32] {
         hash(Domain::ConnectionReset, &[&self.0, data])
     }
@@ -136,11 +133,7 @@ impl HmacKey for ResetKey {
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
         // Compares only tokens of this node that arrived over an authenticated connection.
-        if self.mac(data) == signature {
-            Ok(())
-        } else {
-            Err(CryptoError)
-        }
+        (self.mac(data) == signature).then_some(()).ok_or(CryptoError)
     }
 }
 
@@ -155,10 +148,9 @@ pub(crate) struct RandomIds {
 
 impl RandomIds {
     pub(crate) fn new(number: Option<u16>) -> Self {
-        let (random, count) = (RandomState::new(), 0);
         Self {
-            random,
-            count,
+            random: RandomState::new(),
+            count: 0,
             number,
         }
     }

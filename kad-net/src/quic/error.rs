@@ -1,10 +1,11 @@
 //! Errors of requests and of opening a transport, and the error codes of the protocol.
 
-use std::io;
 use std::net::SocketAddr;
+use std::{fmt, io};
 
 use kad_core::{Failure, NodeId};
-use quinn::{ConnectionError, VarInt};
+use quinn::ConnectionError::{self, ApplicationClosed, ConnectionClosed};
+use quinn::{TransportErrorCode, VarInt};
 
 use crate::transport::{MAX_FRAME, TransportError};
 
@@ -15,7 +16,7 @@ pub enum QuicError {
     /// The answer is larger than a frame.
     #[error("the answer is larger than {MAX_FRAME} bytes")]
     AnswerTooLarge,
-    /// The peer refuses for now.
+    /// The peer is overloaded; a later attempt may succeed.
     #[error("the peer is busy")]
     Busy,
     /// This transport is closed.
@@ -30,7 +31,7 @@ pub enum QuicError {
     /// The connection broke during the request. The peer may have handled it.
     #[error("the connection broke: {reason}")]
     Lost {
-        /// What broke it.
+        /// The cause.
         reason: String,
     },
     /// This node has no socket for an address family of the peer; nothing was sent.
@@ -54,7 +55,7 @@ pub enum QuicError {
     /// There was no answer in time.
     #[error("no answer: {reason}")]
     Unreachable {
-        /// What happened instead.
+        /// The cause.
         reason: String,
     },
     /// Another node answered.
@@ -85,37 +86,42 @@ impl TransportError for QuicError {
 }
 
 impl QuicError {
+    pub(super) fn unreachable(reason: impl fmt::Display) -> Self {
+        let reason = reason.to_string();
+        Self::Unreachable { reason }
+    }
+
+    pub(super) fn lost(reason: impl fmt::Display) -> Self {
+        let reason = reason.to_string();
+        Self::Lost { reason }
+    }
+
     /// The error of a failed dial.
     pub(crate) fn of_dial(error: &ConnectionError) -> Self {
         match error {
-            ConnectionError::ConnectionClosed(close) => match u64::from(close.error_code) {
-                code if is_of_other_network(code) => Self::OtherNetwork,
-                QUIC_CONNECTION_REFUSED => Self::Busy,
-                _ => Self::Unreachable {
-                    reason: reason(error),
-                },
-            },
-            ConnectionError::TransportError(inner) if is_of_other_network(inner.code.into()) => {
-                Self::OtherNetwork
+            ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
+                Self::Busy
             }
-            ConnectionError::ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
+            ConnectionError::TransportError(inner) if is_of_other_network(inner.code) => Self::OtherNetwork,
             ConnectionError::LocallyClosed => Self::Closed,
-            _ => Self::Unreachable {
-                reason: reason(error),
+            _ => match Self::of_connection(error) {
+                Self::Lost { reason } => Self::Unreachable { reason },
+                other => other,
             },
         }
     }
 
-    /// The error of a request on an open connection.
+    /// The error of a request on an open connection. It leaves out the reason phrase of the peer, which could put
+    /// anything into logs and terminals.
     pub(crate) fn of_connection(error: &ConnectionError) -> Self {
         match error {
-            ConnectionError::ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
-            ConnectionError::ConnectionClosed(close) if is_of_other_network(close.error_code.into()) => {
-                Self::OtherNetwork
+            ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
+            ApplicationClosed(close) => {
+                Self::lost(format!("the peer closed it with code {}", close.error_code))
             }
-            _ => Self::Lost {
-                reason: reason(error),
-            },
+            ConnectionClosed(close) if is_of_other_network(close.error_code) => Self::OtherNetwork,
+            ConnectionClosed(close) => Self::lost(format!("the peer closed it: {}", close.error_code)),
+            other => Self::lost(other),
         }
     }
 
@@ -127,18 +133,6 @@ impl QuicError {
                 code: other.into_inner(),
             },
         }
-    }
-}
-
-/// The reason why a connection ended. It leaves out the text of the peer, which could put anything into logs and
-/// terminals.
-fn reason(error: &ConnectionError) -> String {
-    match error {
-        ConnectionError::ApplicationClosed(close) => {
-            format!("the peer closed it with code {}", close.error_code)
-        }
-        ConnectionError::ConnectionClosed(close) => format!("the peer closed it: {}", close.error_code),
-        other => other.to_string(),
     }
 }
 
@@ -176,15 +170,12 @@ pub(crate) mod code {
 /// CRYPTO_ERROR (RFC 9001, section 4.8) of the alert `no_application_protocol` (RFC 7301, section 3.2).
 const TLS_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 
-/// The same of the alert `access_denied` (RFC 8446, section 6.2): the two nodes have different network secrets.
+/// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): the two nodes have different network secrets.
 const TLS_ACCESS_DENIED: u64 = 0x100 + 49;
 
-const fn is_of_other_network(code: u64) -> bool {
-    matches!(code, TLS_NO_APPLICATION_PROTOCOL | TLS_ACCESS_DENIED)
+fn is_of_other_network(code: TransportErrorCode) -> bool {
+    matches!(code.into(), TLS_NO_APPLICATION_PROTOCOL | TLS_ACCESS_DENIED)
 }
-
-/// CONNECTION_REFUSED (RFC 9000, section 20.1).
-const QUIC_CONNECTION_REFUSED: u64 = 0x2;
 
 /// Why a transport could not be opened. Nothing stays open.
 #[derive(Debug, thiserror::Error)]
@@ -262,7 +253,7 @@ mod tests {
                 reason: words.clone(),
             }),
             ConnectionError::ConnectionClosed(quinn::ConnectionClose {
-                error_code: quinn::TransportErrorCode::INTERNAL_ERROR,
+                error_code: TransportErrorCode::INTERNAL_ERROR,
                 frame_type: None,
                 reason: words,
             }),

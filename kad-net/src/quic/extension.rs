@@ -1,4 +1,4 @@
-//! The interface of the DHT transport to what shares its UDP port. It is all that this folder knows of
+//! The interface of the DHT transport to other protocols on its UDP port. It keeps the transport independent of
 //! [`peer`](crate::peer).
 
 use std::io;
@@ -33,10 +33,10 @@ pub(crate) trait Extension: Send + Sync + 'static {
         meta.len
     }
 
-    /// A packet leaves for this host, whose address may be forged.
+    /// A packet leaves for this host, whose address may be spoofed.
     fn transmitting(&self, _to: IpAddr) {}
 
-    /// This node dials the host, or a peer has proven its address there.
+    /// This node dials the host, or a peer there has a validated address.
     fn contacting(&self, _host: IpAddr) {}
 
     /// A handshake has arrived and is not answered yet. Returns whether this node had sent nothing to that host before.

@@ -1,57 +1,60 @@
 //! Streams that carry one frame.
 //!
 //! A frame arrives completely, or the stream is reset. quinn *finishes* a dropped stream, so that half a frame would
-//! look complete; the types here reset it instead.
+//! look complete; [`FrameSender`] resets it instead.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quinn::{Connection, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use quinn::{Connection, ReadError, RecvStream, SendStream, VarInt};
 
-use super::uplink::{Queue, Turn, Undelivered, Uplink};
+use super::error::code;
+use super::uplink::{Turn, Undelivered};
+
+/// Chunks read from a stream at once: one batch of packets.
+const CHUNKS: usize = 16;
+
+/// Interval of progress reports, below the shortest request deadline of about 100 ms.
+const REPORT_EVERY: Duration = Duration::from_millis(50);
 
 /// Sends one frame. Resets the stream unless the whole frame was written.
-pub(crate) struct FrameSender {
+pub(super) struct FrameSender {
     stream: SendStream,
     whole: bool,
     /// The error code of the reset.
-    pub(crate) otherwise: VarInt,
+    pub(super) otherwise: VarInt,
 }
 
 impl FrameSender {
-    pub(crate) const fn new(stream: SendStream, otherwise: VarInt) -> Self {
+    pub(super) const fn new(stream: SendStream) -> Self {
         Self {
             stream,
             whole: false,
-            otherwise,
+            otherwise: code::CANCELLED,
         }
     }
 
-    pub(crate) async fn frame(&mut self, parts: &mut [Bytes]) -> Result<(), WriteError> {
+    pub(super) async fn frame(&mut self, parts: &mut [Bytes]) -> Result<(), Undelivered> {
         self.stream.write_all_chunks(parts).await?;
         self.whole = self.stream.finish().is_ok();
         Ok(())
     }
 
-    /// Sends a large frame that may use the uplink now, and waits until the peer's host has acknowledged it.
-    pub(crate) async fn large_frame(
+    /// Sends a large frame at the pace of the uplink, and waits until the peer has acknowledged it.
+    pub(super) async fn large_frame(
         &mut self,
-        uplink: &Uplink,
+        permit: Turn<'_>,
         connection: &Connection,
-        turn: Turn<'_>,
-        queue: Queue,
-        first: Option<u8>,
+        header: Bytes,
         frame: Bytes,
     ) -> Result<(), Undelivered> {
-        uplink
-            .send(connection, &mut self.stream, turn, queue, first, frame)
-            .await?;
+        permit.send(connection, &mut self.stream, header, frame).await?;
         self.whole = true;
         Ok(())
     }
 
     /// Resets the stream even if the frame was written, as the peer need not read the rest.
-    pub(crate) fn abandon(&mut self) {
+    pub(super) fn abandon(&mut self) {
         self.whole = true;
         // An error means that it is closed already.
         let _ = self.stream.reset(self.otherwise);
@@ -66,64 +69,38 @@ impl Drop for FrameSender {
     }
 }
 
-/// Reads one frame into one buffer of bounded size. Reading can be interrupted and continued.
-pub(crate) struct FrameReader {
-    recv: RecvStream,
-    pub(crate) frame: Vec<u8>,
-}
-
-pub(crate) enum ReadFrameError {
+pub(super) enum ReadFrameError {
     TooLarge,
     Stream(ReadError),
 }
 
-impl FrameReader {
-    pub(crate) const fn new(recv: RecvStream) -> Self {
-        Self {
-            recv,
-            frame: Vec::new(),
+/// Reads a stream of at most `limit` bytes to its end, and reports progress meanwhile. After an error, `frame` has the
+/// part that arrived.
+pub(super) async fn read_frame(
+    recv: &mut RecvStream,
+    frame: &mut Vec<u8>,
+    limit: usize,
+    progress: &(dyn Fn(bool) + Sync),
+) -> Result<(), ReadFrameError> {
+    let mut chunks = [const { Bytes::new() }; CHUNKS];
+    let mut reported = Instant::now();
+    loop {
+        let read = recv.read_chunks(&mut chunks).await;
+        let Some(count) = read.map_err(ReadFrameError::Stream)? else {
+            return Ok(());
+        };
+        let more = chunks[..count].iter().map(Bytes::len).sum::<usize>();
+        if frame.len() + more > limit {
+            return Err(ReadFrameError::TooLarge);
         }
-    }
-
-    /// Reports progress while a long frame arrives.
-    pub(crate) async fn read(
-        &mut self,
-        limit: usize,
-        progress: &(dyn Fn(bool) + Sync),
-    ) -> Result<(), ReadFrameError> {
-        let mut chunks = [const { Bytes::new() }; CHUNKS];
-        let mut reported = Instant::now();
-        while let Some(count) = self
-            .recv
-            .read_chunks(&mut chunks)
-            .await
-            .map_err(ReadFrameError::Stream)?
-        {
-            let more = chunks[..count].iter().map(Bytes::len).sum::<usize>();
-            if self.frame.len() + more > limit {
-                return Err(ReadFrameError::TooLarge);
-            }
-            // Most frames arrive in one piece and get a buffer of their size. It grows only by received bytes.
-            self.frame.reserve(more);
-            for chunk in &mut chunks[..count] {
-                self.frame.extend_from_slice(&std::mem::take(chunk));
-            }
-            if reported.elapsed() >= REPORT_EVERY {
-                progress(true);
-                reported = Instant::now();
-            }
+        // Most frames arrive in one piece and get a buffer of their size. It grows only by received bytes.
+        frame.reserve(more);
+        for chunk in &mut chunks[..count] {
+            frame.extend_from_slice(&std::mem::take(chunk));
         }
-        Ok(())
-    }
-
-    pub(crate) fn refuse(&mut self, code: VarInt) {
-        // An error means that it has ended already.
-        let _ = self.recv.stop(code);
+        if reported.elapsed() >= REPORT_EVERY {
+            progress(true);
+            reported = Instant::now();
+        }
     }
 }
-
-/// Chunks read from a stream at once: one batch of packets.
-const CHUNKS: usize = 16;
-
-/// Interval of progress reports, below the shortest request deadline of about 100 ms.
-const REPORT_EVERY: Duration = Duration::from_millis(50);

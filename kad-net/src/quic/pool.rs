@@ -1,28 +1,47 @@
 //! The pool: one connection to each peer, which both sides use for requests.
 //!
 //! Of two connections to one peer, both ends must keep the same one. If they were opened at the same time, the one that
-//! the lower id dialled stays. Otherwise the newer one stays, as the peer may have restarted or moved. The other one is
-//! retired: it finishes its requests and closes.
+//! the lower id dialled is kept. Otherwise the newer one is kept, as the peer may have restarted or moved. The other
+//! one drains: it finishes its requests and closes.
 //!
-//! A full pool accepts every peer: the address group with the most connections loses one ([`first_to_leave`]), which is
-//! retired if requests are in progress. So a joining node gets its first answers, and no address group can lock others
-//! out. A quarter of the pool is reserved for connections that this node dialled.
+//! A full pool still accepts every peer: it evicts a connection of the address group that has the most
+//! ([`first_to_leave`]). So a joining node gets its first answers, and no address group can lock others out. A quarter
+//! of the pool is reserved for outbound connections.
 
 use std::cmp::Reverse;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
+use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kad_core::{NodeId, Source, first_to_leave};
-use tokio::sync::{Notify, watch};
+use kad_core::{Contact, NodeId, Source, first_to_leave};
+use tokio::sync::{SetOnce, watch};
 
 use super::address::{QuicAddress, canonical};
-use super::counters::SocketCounters;
 use super::error::{QuicError, code};
+use super::gauge::Gauge;
 use crate::mutex::Mutex;
+
+/// One connection in this many is reserved for outbound ones.
+const PART_FOR_OWN: usize = 4;
+
+/// Dials in progress or waiting, far more than lookups need. Full: the request fails.
+const MAX_DIALS: usize = 1024;
+
+/// Two connections in opposite directions that were opened within this time count as simultaneous. Their handshakes
+/// differ by a round trip or two, and a restart takes longer. If the two ends disagree, both connections close and the
+/// next request opens one.
+const SIMULTANEOUS: Duration = Duration::from_secs(2);
+
+/// Time without any packet between two cancelled requests after which a connection counts as unresponsive. Longer than
+/// any round trip, so that cancelled requests alone have no effect.
+const SILENCE: Duration = Duration::from_secs(1);
+
+/// Marks a connection that was closed as idle in its count of users, which never gets this high.
+const SHUT: usize = usize::MAX / 2 + 1;
 
 /// The result of a dial. It keeps the connection in use until all waiting requests have it.
 pub(crate) type Dialled = Option<Result<Arc<InUse>, QuicError>>;
@@ -31,7 +50,7 @@ pub(crate) type Dialled = Option<Result<Arc<InUse>, QuicError>>;
 pub(crate) struct Link {
     pub(crate) peer: NodeId,
     pub(crate) connection: quinn::Connection,
-    /// The address of the handshake, which the peer has proven. The current one may be forged.
+    /// The address of the handshake, which is validated. The current one may be spoofed.
     pub(crate) at: SocketAddr,
     /// Whether this node dialled it.
     pub(crate) dialled: bool,
@@ -40,22 +59,20 @@ pub(crate) struct Link {
     opened: Instant,
     /// Requests in progress, in both directions.
     users: AtomicUsize,
-    /// Of these, requests of the peer that are still incomplete.
-    reading: AtomicUsize,
-    /// Requests of the peer that wait for their answer.
-    pub(crate) waiting: AtomicUsize,
+    /// Inbound requests that are still incomplete.
+    pub(super) reading: Gauge,
+    /// Inbound requests that wait for their answer.
+    pub(super) waiting: Gauge,
     /// Of these, requests about NAT traversal.
-    pub(crate) nat_requests: AtomicUsize,
-    /// The pool's clock when it was last used.
+    pub(super) nat_requests: Gauge,
+    /// The pool's logical clock at the last use.
     used: AtomicU64,
-    retired: AtomicBool,
-    retire: Notify,
-    /// When a request was last cancelled, and the datagrams received until then.
+    retired: SetOnce<()>,
+    /// When a request was last cancelled, and the number of datagrams received until then.
     given_up: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Link {
-    /// `at` is the address of the handshake.
     pub(crate) fn new(
         peer: NodeId,
         connection: quinn::Connection,
@@ -74,12 +91,11 @@ impl Link {
             },
             opened: Instant::now(),
             users: AtomicUsize::new(0),
-            reading: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
-            nat_requests: AtomicUsize::new(0),
+            reading: Gauge::default(),
+            waiting: Gauge::default(),
+            nat_requests: Gauge::default(),
             used: AtomicU64::new(0),
-            retired: AtomicBool::new(false),
-            retire: Notify::new(),
+            retired: SetOnce::new(),
             given_up: Mutex::new(None),
         })
     }
@@ -90,8 +106,8 @@ impl Link {
         InUse(self.clone())
     }
 
-    /// Whether packets of the peer come from another address than during the handshake. QUIC follows them before that
-    /// address is validated, and does not tell when it is, so the peer has to connect again.
+    /// Whether packets of the peer come from another address than during the handshake. quinn migrates before that
+    /// address is validated and does not report the validation, so the peer has to connect again.
     pub(crate) fn has_moved(&self) -> bool {
         canonical(self.connection.remote_address()) != self.at
     }
@@ -103,11 +119,11 @@ impl Link {
     /// Whether a request waits for its answer. Incomplete requests do not count, or a byte now and then would keep the
     /// connection.
     fn is_needed(&self) -> bool {
-        self.users.load(Ordering::Acquire) > self.reading.load(Ordering::Acquire)
+        self.users.load(Ordering::Acquire) > self.reading.get()
     }
 
-    /// Closes it if no exchange is under way. A request that is taken off it in the same moment either keeps it open or
-    /// is never delivered, so that the peer may safely ask once more.
+    /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps it
+    /// open or is never delivered, so that the peer can safely repeat it.
     fn close_if_idle(&self) -> bool {
         let idle = self
             .users
@@ -119,36 +135,25 @@ impl Link {
         idle
     }
 
-    /// Lets it finish its exchanges and close.
-    fn retire(&self) {
-        self.retired.store(true, Ordering::Release);
-        self.retire.notify_one();
+    /// Resolves once the connection is draining.
+    pub(super) async fn until_retired(&self) {
+        self.retired.wait().await;
     }
 
-    /// Resolves once the link is retired.
-    pub(crate) async fn until_retired(&self) {
-        while !self.retired.load(Ordering::Acquire) {
-            self.retire.notified().await;
-        }
-    }
-
-    /// Notes that a request was given up without an answer. Whether the connection looks dead: another one was given up
-    /// a while ago, and nothing at all has come since.
-    fn looks_dead(&self) -> bool {
-        let heard = self.connection.stats().udp_rx.datagrams;
+    /// Records a cancelled request. Returns whether another one was cancelled at least [`SILENCE`] ago, and no packet
+    /// has arrived since.
+    pub(super) fn looks_dead(&self) -> bool {
+        let received = self.connection.stats().udp_rx.datagrams;
         let mut given_up = self.given_up.lock();
         match *given_up {
-            Some((when, then)) if then == heard => when.elapsed() >= SILENCE,
+            Some((when, before)) if before == received => when.elapsed() >= SILENCE,
             _ => {
-                *given_up = Some((Instant::now(), heard));
+                *given_up = Some((Instant::now(), received));
                 false
             }
         }
     }
 }
-
-/// Added to the users of a connection that was closed as idle; more than there can be.
-const SHUT: usize = usize::MAX / 2 + 1;
 
 /// A connection with a request in progress.
 pub(crate) struct InUse(Arc<Link>);
@@ -160,6 +165,14 @@ impl InUse {
     }
 
     pub(crate) fn link(&self) -> &Arc<Link> {
+        &self.0
+    }
+}
+
+impl Deref for InUse {
+    type Target = Link;
+
+    fn deref(&self) -> &Link {
         &self.0
     }
 }
@@ -176,42 +189,13 @@ impl Drop for InUse {
     }
 }
 
-/// An incomplete request of a peer; counted until it is dropped.
-pub(crate) struct Reading(Arc<Link>);
-
-impl Reading {
-    pub(crate) fn new(link: &Arc<Link>) -> Self {
-        link.reading.fetch_add(1, Ordering::AcqRel);
-        Self(link.clone())
-    }
-}
-
-impl Drop for Reading {
-    fn drop(&mut self) {
-        self.0.reading.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-/// What happens to a new connection.
-pub(crate) enum Admission {
-    /// It is used from now on.
-    Admitted,
-    /// The older one stays, and the new one is retired.
-    Retired(InUse),
-    /// This node dialled it and all others are in use, or the transport is closed.
-    Refused,
-}
-
 /// How a request gets its connection.
-pub(crate) enum Lookup {
-    /// An open connection.
+pub(super) enum Lookup {
     Open(InUse),
     /// A dial is in progress.
     Dialling(watch::Receiver<Dialled>),
     /// The caller has to dial and to send the result.
-    Dial(watch::Sender<Dialled>, watch::Receiver<Dialled>),
-    /// All connections are in use.
-    Full,
+    Dial(watch::Sender<Dialled>),
 }
 
 /// The connections of a transport.
@@ -226,7 +210,7 @@ pub(crate) struct Pool {
 struct Inner {
     closed: bool,
     links: HashMap<NodeId, Arc<Link>>,
-    /// Retired connections, at most half as many as the pool holds. Full: the oldest one is closed.
+    /// Draining connections, at most half as many as the pool holds. Full: the oldest one is closed.
     finishing: VecDeque<Arc<Link>>,
     /// Dials in progress; the dialling task removes them.
     dials: HashMap<(NodeId, QuicAddress), watch::Receiver<Dialled>>,
@@ -248,28 +232,25 @@ impl Pool {
         inner.links.get(peer).map(|link| self.touch(link))
     }
 
-    /// The open connection to a peer, or how to get one.
-    pub(crate) fn lookup(&self, peer: NodeId, address: &QuicAddress) -> Lookup {
+    /// The open connection to a peer, or the dial that opens it.
+    pub(super) fn lookup(&self, to: &Contact<QuicAddress>) -> Result<Lookup, QuicError> {
         let mut inner = self.inner.lock();
-        if let Some(link) = inner.links.get(&peer) {
-            return Lookup::Open(self.touch(link));
+        if let Some(link) = inner.links.get(&to.id) {
+            return Ok(Lookup::Open(self.touch(link)));
         }
-        if inner.links.len() >= self.capacity
-            && self.least_needed(&inner, Source::of_id(peer), true).is_none()
-        {
-            return Lookup::Full;
+        let is_full = inner.links.len() >= self.capacity
+            && self.least_needed(&inner, Source::of_id(to.id), true).is_none();
+        if is_full || inner.dials.len() >= MAX_DIALS {
+            return Err(QuicError::PoolFull);
         }
-        if inner.dials.len() >= MAX_DIALS {
-            return Lookup::Full;
-        }
-        match inner.dials.entry((peer, address.clone())) {
+        Ok(match inner.dials.entry((to.id, to.address.clone())) {
             Entry::Occupied(dial) => Lookup::Dialling(dial.get().clone()),
-            Entry::Vacant(place) => {
+            Entry::Vacant(entry) => {
                 let (sender, receiver) = watch::channel(None);
-                place.insert(receiver.clone());
-                Lookup::Dial(sender, receiver)
+                entry.insert(receiver);
+                Lookup::Dial(sender)
             }
-        }
+        })
     }
 
     /// Removes a finished dial.
@@ -277,61 +258,59 @@ impl Pool {
         self.inner.lock().dials.remove(&(peer, address.clone()));
     }
 
-    /// The connection to remove for a new one from this source; `None` if an outbound dial has to wait.
+    /// The connection to evict for a new one from this source; `None` if an outbound dial has to wait.
     ///
-    /// Inbound connections always get a place, but a quarter is reserved for outbound ones. These reclaim it from
-    /// inbound ones; beyond it, they do not displace busy connections of groups with no more than others.
+    /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound ones. These reclaim
+    /// it from inbound ones; beyond it, they do not evict busy connections of groups with no more than others.
     fn least_needed(&self, inner: &Inner, source: Source, dialled: bool) -> Option<Arc<Link>> {
-        let own = inner.links.values().filter(|link| link.dialled).count();
-        let kept = self.capacity / PART_FOR_OWN;
-        let spares_own = if dialled { own < kept } else { own <= kept };
+        let outbound = inner.links.values().filter(|link| link.dialled).count();
+        let reserved = self.capacity / PART_FOR_OWN;
+        let protects_outbound = outbound + usize::from(dialled) <= reserved;
         let idle_first = |link: &Link| (!link.is_needed(), Reverse(link.used.load(Ordering::Relaxed)));
-        let held = inner
+        let candidates = inner
             .links
             .values()
-            .filter(|link| !(spares_own && link.dialled))
+            .filter(|link| !(protects_outbound && link.dialled))
             .map(|link| (Some(link), link.source, idle_first(link)));
-        let yields = dialled && !spares_own;
-        let newcomer = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
-        first_to_leave(held.chain([newcomer])).flatten().cloned()
+        let yields = dialled && !protects_outbound;
+        let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
+        first_to_leave(candidates.chain([new])).flatten().cloned()
     }
 
     /// Lets a removed connection finish its requests.
     fn finish(&self, inner: &mut Inner, link: &Arc<Link>) {
-        link.retire();
+        let _ = link.retired.set(());
         inner.finishing.push_back(link.clone());
         if inner.finishing.len() > (self.capacity / 2).max(1)
-            && let Some(first) = inner.finishing.pop_front()
+            && let Some(oldest) = inner.finishing.pop_front()
         {
-            first.connection.close(code::BUSY, b"");
+            oldest.connection.close(code::BUSY, b"");
         }
     }
 
-    /// Adds a new connection, if there is room or another one can be removed.
-    pub(crate) fn admit(&self, new: &Arc<Link>) -> Admission {
+    /// Adds a connection, and returns the one to use for its peer: the new one, or an older one that is kept instead.
+    /// `None` if the pool is closed, or if the connection is outbound and none can be evicted for it.
+    pub(super) fn admit(&self, new: &Arc<Link>) -> Option<InUse> {
         let mut inner = self.inner.lock();
         if inner.closed {
-            return Admission::Refused;
+            return None;
         }
         if let Some(old) = inner.links.get(&new.peer).cloned() {
             if old.connection.close_reason().is_none() && self.survives(&old, new) {
                 self.finish(&mut inner, new);
-                return Admission::Retired(self.touch(&old));
+                return Some(self.touch(&old));
             }
             // Not closed at once even if idle, as its last answer may still be queued.
             self.finish(&mut inner, &old);
         } else if inner.links.len() >= self.capacity {
-            let Some(least) = self.least_needed(&inner, new.source, new.dialled) else {
-                return Admission::Refused;
-            };
-            inner.links.remove(&least.peer);
-            if !least.close_if_idle() {
-                self.finish(&mut inner, &least);
+            let evicted = self.least_needed(&inner, new.source, new.dialled)?;
+            inner.links.remove(&evicted.peer);
+            if !evicted.close_if_idle() {
+                self.finish(&mut inner, &evicted);
             }
         }
-        self.note_use(new);
         inner.links.insert(new.peer, new.clone());
-        Admission::Admitted
+        Some(self.touch(new))
     }
 
     /// Removes a closed connection.
@@ -352,16 +331,9 @@ impl Pool {
 
     /// Removes a connection that new requests must not use, and lets it finish its requests.
     pub(crate) fn discard(&self, link: &Arc<Link>) {
-        if !link.retired.load(Ordering::Acquire) {
+        if !link.retired.initialized() {
             self.remove(link);
             self.finish(&mut self.inner.lock(), link);
-        }
-    }
-
-    /// A request was cancelled without an answer. If the connection is unresponsive, the next request opens another.
-    pub(crate) fn given_up(&self, link: &Arc<Link>, sockets: &SocketCounters) {
-        if !sockets.is_silent() && link.looks_dead() {
-            self.discard(link);
         }
     }
 
@@ -385,24 +357,7 @@ impl Pool {
     }
 
     fn survives(&self, old: &Link, new: &Link) -> bool {
-        if old.dialled == new.dialled || old.opened.elapsed() > SIMULTANEOUS {
-            return false;
-        }
-        old.dialled == (self.local < old.peer)
+        let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS;
+        is_simultaneous && old.dialled == (self.local < old.peer)
     }
 }
-
-/// One place in this many is reserved for outbound connections.
-const PART_FOR_OWN: usize = 4;
-
-/// Dials in progress or waiting, far more than lookups need. Full: the request fails.
-const MAX_DIALS: usize = 1024;
-
-/// Two connections in opposite directions that were opened within this time count as simultaneous. Their handshakes
-/// differ by a round trip or two, and a restart takes longer. If the two ends disagree, both connections close and the
-/// next request opens one.
-const SIMULTANEOUS: Duration = Duration::from_secs(2);
-
-/// Time without any packet between two cancelled requests after which a connection counts as unresponsive. Longer than
-/// any round trip, so that cancelled requests alone have no effect.
-const SILENCE: Duration = Duration::from_secs(1);

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kad_core::Contact;
-use quinn::{ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
+use quinn::{ConnectionError, ReadError, RecvStream, SendStream, WriteError};
+use tokio::time::timeout;
 
 use super::address::QuicAddress;
 use super::error::{QuicError, code};
-use super::frame::{FrameReader, FrameSender, ReadFrameError};
-use super::pool::{InUse, Reading};
-use super::state::{QuicReply, RequestPermit, Topic, TransportState};
+use super::frame::{FrameSender, ReadFrameError, read_frame};
+use super::pool::InUse;
+use super::state::{QuicReply, TransportState};
 use super::uplink::{Queue, Undelivered};
 use crate::transport::{Inbound, MAX_FRAME, Reply};
 
@@ -22,114 +23,14 @@ pub(crate) const STREAM_RPC: u8 = 0x01;
 /// The first byte of a stream with a request about NAT traversal.
 pub(crate) const STREAM_REACH: u8 = 0x02;
 
+/// How long a large request may wait for the peer's stream limit, as it blocks the uplink meanwhile.
+const STREAM_WITHIN: Duration = Duration::from_millis(250);
+
 /// Why a request failed, and whether it may be repeated over another connection.
 pub(crate) struct RequestError {
     pub(crate) error: QuicError,
     /// The connection died before the first byte of the answer.
     pub(crate) before_answer: bool,
-}
-
-/// Sends a request over an open connection and waits for the answer. Returns the time since the stream was open,
-/// without the wait for the peer's stream limit.
-pub(crate) async fn ask(
-    state: &TransportState,
-    link: &InUse,
-    kind: u8,
-    frame: Bytes,
-) -> Result<(Bytes, Duration), RequestError> {
-    ask_reporting(state, link, kind, frame, &|_| ()).await
-}
-
-/// The same with progress reports, as in
-/// [`Transport::request_reporting`](crate::Transport::request_reporting).
-pub(crate) async fn ask_reporting(
-    state: &TransportState,
-    link: &InUse,
-    kind: u8,
-    frame: Bytes,
-    progress: &(dyn Fn(bool) + Sync),
-) -> Result<(Bytes, Duration), RequestError> {
-    let connection = &link.link().connection;
-    let size = frame.len() as u64;
-    let uplink = &state.setup.uplink;
-    // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
-    // stream is open (RFC 9000, section 3.2).
-    let turn = if uplink.is_queue_for(connection, frame.len()) {
-        progress(false);
-        Some(uplink.turn_reporting(|| progress(false)).await)
-    } else {
-        None
-    };
-    let opened = match &turn {
-        Some(_) => tokio::time::timeout(STREAM_WITHIN, connection.open_bi())
-            .await
-            .map_err(|_| RequestError::last(QuicError::Busy))?,
-        None => connection.open_bi().await,
-    };
-    let (send, recv) = opened.map_err(|e| RequestError::of_connection(&e, true))?;
-    let mut opened = Instant::now();
-    let mut asking = CancelOnDrop {
-        state,
-        link,
-        send: FrameSender::new(send, code::CANCELLED),
-        answered: false,
-    };
-    let mut reader = FrameReader::new(recv);
-    let sent = if let Some(turn) = turn {
-        let sent = asking
-            .send
-            .large_frame(uplink, connection, turn, Queue::Requests, Some(kind), frame);
-        match sent.await {
-            Ok(()) => {
-                progress(true);
-                // The wait for this node's uplink does not count as the peer's time.
-                opened = Instant::now();
-                Ok(())
-            }
-            // The request goes to another peer; this one is alive.
-            Err(Undelivered::Slow) => return Err(RequestError::last(QuicError::Busy)),
-            Err(Undelivered::Broken(error)) => Err(error),
-        }
-    } else {
-        let parts = &mut [Bytes::copy_from_slice(&[kind]), frame];
-        asking.send.frame(parts).await
-    };
-    if let Err(error) = sent {
-        // The error code of the stream or connection has the reason.
-        asking.answered = true;
-        return Err(match error {
-            WriteError::Stopped(code) => RequestError::last(QuicError::of_code(code)),
-            WriteError::ConnectionLost(e) => RequestError::of_connection(&e, true),
-            WriteError::ClosedStream | WriteError::ZeroRttRejected => RequestError::last(QuicError::Lost {
-                reason: error.to_string(),
-            }),
-        });
-    }
-    state.counters.bytes_sent.fetch_add(size, Relaxed);
-    let result = reader.read(MAX_FRAME, progress).await;
-    asking.answered = true;
-    match result {
-        Ok(()) => {
-            state
-                .counters
-                .bytes_received
-                .fetch_add(reader.frame.len() as u64, Relaxed);
-            Ok((Bytes::from(reader.frame), opened.elapsed()))
-        }
-        Err(ReadFrameError::TooLarge) => {
-            reader.refuse(code::TOO_LARGE);
-            Err(RequestError::last(QuicError::AnswerTooLarge))
-        }
-        Err(ReadFrameError::Stream(ReadError::Reset(code))) => {
-            Err(RequestError::last(QuicError::of_code(code)))
-        }
-        Err(ReadFrameError::Stream(ReadError::ConnectionLost(e))) => {
-            Err(RequestError::of_connection(&e, reader.frame.is_empty()))
-        }
-        Err(ReadFrameError::Stream(e)) => Err(RequestError::last(QuicError::Lost {
-            reason: e.to_string(),
-        })),
-    }
 }
 
 impl RequestError {
@@ -140,8 +41,10 @@ impl RequestError {
             error,
         }
     }
+}
 
-    const fn last(error: QuicError) -> Self {
+impl From<QuicError> for RequestError {
+    fn from(error: QuicError) -> Self {
         Self {
             error,
             before_answer: false,
@@ -149,112 +52,168 @@ impl RequestError {
     }
 }
 
-/// Detects a cancelled request.
+/// Sends a request over an open connection. Returns the answer and the round-trip time, which excludes the wait for the
+/// uplink and for the peer's stream limit.
+pub(crate) async fn ask(
+    state: &TransportState,
+    link: &InUse,
+    kind: u8,
+    frame: Bytes,
+) -> Result<(Bytes, Duration), RequestError> {
+    ask_reporting(state, link, kind, frame, &|_| ()).await
+}
+
+/// [`ask`] with the progress reports of [`Transport::request_reporting`](crate::Transport::request_reporting).
+pub(super) async fn ask_reporting(
+    state: &TransportState,
+    link: &InUse,
+    kind: u8,
+    frame: Bytes,
+    progress: &(dyn Fn(bool) + Sync),
+) -> Result<(Bytes, Duration), RequestError> {
+    let (uplink, connection, size) = (&state.setup.uplink, &link.connection, frame.len());
+    // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
+    // stream is open (RFC 9000, section 3.2).
+    let (permit, opened) = if uplink.is_queue_for(connection, size) {
+        progress(false);
+        let permit = uplink.turn_reporting(|| progress(false)).await;
+        let opened = timeout(STREAM_WITHIN, connection.open_bi()).await;
+        (Some(permit), opened.map_err(|_| QuicError::Busy)?)
+    } else {
+        (None, connection.open_bi().await)
+    };
+    let (send, mut recv) = opened.map_err(|e| RequestError::of_connection(&e, true))?;
+    let mut started = Instant::now();
+    let mut request = CancelOnDrop {
+        state,
+        link,
+        send: FrameSender::new(send),
+        is_finished: false,
+    };
+    let header = Bytes::copy_from_slice(&[kind]);
+    let sent = match permit {
+        Some(permit) => {
+            let sent = request.send.large_frame(permit, connection, header, frame);
+            sent.await.map(|()| {
+                progress(true);
+                started = Instant::now();
+            })
+        }
+        None => request.send.frame(&mut [header, frame]).await,
+    };
+    match sent {
+        Ok(()) => {}
+        // The peer is alive, but the request should go to another one.
+        Err(Undelivered::Slow) => return Err(QuicError::Busy.into()),
+        Err(Undelivered::Broken(error)) => {
+            request.is_finished = true;
+            return Err(match error {
+                WriteError::Stopped(code) => QuicError::of_code(code).into(),
+                WriteError::ConnectionLost(e) => RequestError::of_connection(&e, true),
+                WriteError::ClosedStream | WriteError::ZeroRttRejected => QuicError::lost(&error).into(),
+            });
+        }
+    }
+    state.counters.bytes_sent.fetch_add(size as u64, Relaxed);
+    let mut answer = Vec::new();
+    let read = read_frame(&mut recv, &mut answer, MAX_FRAME, progress).await;
+    request.is_finished = true;
+    read.map_err(|error| match error {
+        ReadFrameError::TooLarge => {
+            let _ = recv.stop(code::TOO_LARGE);
+            QuicError::AnswerTooLarge.into()
+        }
+        ReadFrameError::Stream(ReadError::Reset(code)) => QuicError::of_code(code).into(),
+        ReadFrameError::Stream(ReadError::ConnectionLost(e)) => {
+            RequestError::of_connection(&e, answer.is_empty())
+        }
+        ReadFrameError::Stream(e) => QuicError::lost(&e).into(),
+    })?;
+    let size = answer.len() as u64;
+    state.counters.bytes_received.fetch_add(size, Relaxed);
+    Ok((answer.into(), started.elapsed()))
+}
+
+/// Resets the stream of a cancelled request, and discards its connection if that is unresponsive.
 struct CancelOnDrop<'a> {
     state: &'a TransportState,
     link: &'a InUse,
     send: FrameSender,
-    answered: bool,
+    is_finished: bool,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if !self.answered {
+        if !self.is_finished {
             self.send.abandon();
-            self.state.pool.given_up(self.link.link(), &self.state.sockets);
+            if !self.state.sockets.is_silent() && self.link.looks_dead() {
+                self.state.pool.discard(self.link.link());
+            }
         }
     }
 }
 
-/// A stream of a peer whose request is still incomplete.
-pub(crate) struct InboundRequest {
-    state: Arc<TransportState>,
-    reading: Reading,
-    link: InUse,
-    reader: FrameReader,
-    send: FrameSender,
+/// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error code.
+pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendStream, mut recv: RecvStream) {
+    let mut send = FrameSender::new(send);
+    let (counters, incomplete) = (&state.counters, link.reading.increment());
+    let mut bytes = Vec::new();
+    // One byte more than a frame, for the type of the stream.
+    let read = read_frame(&mut recv, &mut bytes, 1 + MAX_FRAME, &|_| ());
+    let code = match timeout(state.limits.stream_deadline, read).await {
+        Ok(Ok(())) if matches!(bytes.first(), Some(&(STREAM_RPC | STREAM_REACH))) => {
+            let is_nat = bytes[0] == STREAM_REACH;
+            if let Some(permit) = state.request_permit(&link, is_nat) {
+                drop(incomplete);
+                send.otherwise = code::BUSY;
+                let reply = QuicReply {
+                    send,
+                    link,
+                    _permit: permit,
+                    state,
+                };
+                return deliver(is_nat, Bytes::from(bytes).slice(1..), reply);
+            }
+            code::BUSY
+        }
+        Ok(Ok(())) => {
+            counters.unknown_streams.fetch_add(1, Relaxed);
+            code::UNKNOWN_STREAM
+        }
+        Ok(Err(ReadFrameError::TooLarge)) => code::TOO_LARGE,
+        // The peer has cancelled the request or is gone.
+        Ok(Err(ReadFrameError::Stream(_))) => return,
+        Err(_) => {
+            counters.slow_streams.fetch_add(1, Relaxed);
+            code::TOO_SLOW
+        }
+    };
+    counters.requests_refused.fetch_add(1, Relaxed);
+    // An error means that the stream has ended already.
+    let _ = recv.stop(code);
+    send.otherwise = code;
 }
 
-impl InboundRequest {
-    pub(crate) fn new(state: Arc<TransportState>, link: InUse, send: SendStream, recv: RecvStream) -> Self {
-        Self {
-            state,
-            reading: Reading::new(link.link()),
-            link,
-            reader: FrameReader::new(recv),
-            send: FrameSender::new(send, code::CANCELLED),
+/// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
+/// the DHT is never full, as it has capacity for all admitted requests.
+fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
+    let (state, link) = (&reply.state, reply.link.link());
+    let (counters, mut address) = (&state.counters, QuicAddress::from(link.at));
+    state.pool.note_use(link);
+    counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
+    if is_nat {
+        counters.reach_requests.fetch_add(1, Relaxed);
+    } else {
+        // Other nodes learn this address, so a peer that has migrated should connect again.
+        if link.has_moved() {
+            state.pool.discard(link);
         }
+        state.extension.contacting(link.at.ip());
+        address = state.with_other_family(&link.peer, address);
     }
-
-    /// Reads the rest of the request. It may be cancelled and called again.
-    ///
-    /// Returns whether the request is complete; if not, the stream was refused.
-    pub(crate) async fn read(&mut self) -> bool {
-        // One byte more than a frame, for the type of the stream.
-        let refusal = match self.reader.read(1 + MAX_FRAME, &|_| ()).await {
-            Ok(()) if matches!(self.reader.frame.first(), Some(&(STREAM_RPC | STREAM_REACH))) => return true,
-            Ok(()) => code::UNKNOWN_STREAM,
-            Err(ReadFrameError::TooLarge) => code::TOO_LARGE,
-            // The peer has cancelled it or is gone.
-            Err(ReadFrameError::Stream(_)) => return false,
-        };
-        self.refuse(refusal);
-        false
-    }
-
-    pub(crate) fn refuse(&mut self, code: VarInt) {
-        self.reader.refuse(code);
-        self.send.otherwise = code;
-        self.state.counters.requests_refused.fetch_add(1, Relaxed);
-        if code == code::UNKNOWN_STREAM {
-            self.state.counters.unknown_streams.fetch_add(1, Relaxed);
-        } else if code == code::TOO_SLOW {
-            self.state.counters.slow_streams.fetch_add(1, Relaxed);
-        }
-    }
-
-    /// Queues the complete request, or refuses it as busy.
-    pub(crate) fn deliver(mut self) {
-        let mut frame = Bytes::from(std::mem::take(&mut self.reader.frame));
-        let topic = match frame.split_to(1)[0] {
-            STREAM_REACH => Topic::Nat,
-            _ => Topic::Dht,
-        };
-        let Some(admitted) = RequestPermit::new(&self.state, self.link.link(), topic) else {
-            self.refuse(code::BUSY);
-            return;
-        };
-        drop(self.reading);
-        self.state.pool.note_use(self.link.link());
-        let counters = &self.state.counters;
-        counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
-        self.send.otherwise = code::BUSY;
-        let link = self.link.link();
-        let address = QuicAddress::from(link.at);
-        let address = match topic {
-            Topic::Nat => {
-                counters.reach_requests.fetch_add(1, Relaxed);
-                address
-            }
-            Topic::Dht => {
-                // Other nodes learn this address, so a peer that has moved should connect again.
-                if link.has_moved() {
-                    self.state.pool.discard(link);
-                }
-                self.state.extension.contacting(link.at.ip());
-                self.state.with_other_family(&link.peer, address)
-            }
-        };
-        let request = Inbound {
-            from: Contact::new(link.peer, address),
-            frame,
-            reply: QuicReply {
-                send: self.send,
-                link: self.link,
-                admitted,
-            },
-        };
-        self.state.deliver(topic, request);
+    let from = Contact::new(link.peer, address);
+    if let Some(queue) = state.queue(is_nat) {
+        let _ = queue.try_send(Inbound { from, frame, reply });
     }
 }
 
@@ -270,39 +229,19 @@ impl Reply for QuicReply {
             tracing::error!(size, "an answer larger than a frame was not sent");
             return;
         }
-        let state = self.admitted.state().clone();
-        let (uplink, connection) = (&state.setup.uplink, &self.link.link().connection);
-        if uplink.is_queue_for(connection, size) {
-            let turn = uplink.turn(Queue::Answers).await;
-            let sent = self
-                .send
-                .large_frame(uplink, connection, turn, Queue::Answers, None, frame);
-            match sent.await {
-                Ok(()) => {
-                    state.counters.bytes_sent.fetch_add(size as u64, Relaxed);
-                }
-                // The peer has cancelled it or is gone.
-                Err(Undelivered::Broken(_)) => {}
-                Err(Undelivered::Slow) => {
-                    state.counters.slow_streams.fetch_add(1, Relaxed);
-                }
-            }
-            return;
-        }
-        let mut parts = [frame];
-        let sent = tokio::time::timeout(state.limits.stream_deadline, self.send.frame(&mut parts)).await;
+        let (state, connection, send) = (&self.state, &self.link.connection, &mut self.send);
+        let sent = if state.setup.uplink.is_queue_for(connection, size) {
+            let permit = state.setup.uplink.turn(Queue::Answers).await;
+            send.large_frame(permit, connection, Bytes::new(), frame).await
+        } else {
+            let sent = timeout(state.limits.stream_deadline, send.frame(&mut [frame])).await;
+            sent.unwrap_or(Err(Undelivered::Slow))
+        };
         match sent {
-            Ok(Ok(())) => {
-                state.counters.bytes_sent.fetch_add(size as u64, Relaxed);
-            }
-            // The peer has cancelled it or is gone.
-            Ok(Err(_)) => {}
-            Err(_) => {
-                state.counters.slow_streams.fetch_add(1, Relaxed);
-            }
-        }
+            Ok(()) => state.counters.bytes_sent.fetch_add(size as u64, Relaxed),
+            Err(Undelivered::Slow) => state.counters.slow_streams.fetch_add(1, Relaxed),
+            // The peer has cancelled the request or is gone.
+            Err(Undelivered::Broken(_)) => return,
+        };
     }
 }
-
-/// How long a large request may wait for the peer's stream limit, as it keeps others from using the uplink.
-const STREAM_WITHIN: Duration = Duration::from_millis(250);

@@ -9,7 +9,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
@@ -24,7 +24,7 @@ use super::tasks::TaskToken;
 
 /// An open socket.
 pub(crate) struct Socket {
-    /// The address that was asked for.
+    /// The requested address, whose port may be zero.
     pub(super) address: SocketAddr,
     quic: Arc<dyn AsyncUdpSocket>,
     send_now: Arc<SendNow>,
@@ -97,11 +97,11 @@ impl DemuxSocket {
             inner: socket.quic,
             _send_now: socket.send_now.clone(),
             counters,
-            extension: extension.clone(),
+            extension,
             _alive: alive,
         });
         let quic: Arc<dyn AsyncUdpSocket> = wrapped.clone();
-        extension.socket_opened(&socket.send_now, &quic);
+        wrapped.extension.socket_opened(&socket.send_now, &quic);
         wrapped
     }
 
@@ -143,17 +143,12 @@ impl AsyncUdpSocket for DemuxSocket {
         }
         self.extension.transmitting(transmit.destination.ip());
         match self.inner.try_send(transmit) {
-            Ok(()) => {
-                counters.sent(datagrams, transmit.contents.len());
-                Ok(())
-            }
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(e),
-            // Closed ports, outages and firewalls: QUIC sends the lost datagram again.
-            Err(_) => {
-                counters.count(Count::Error);
-                Ok(())
-            }
+            Ok(()) => counters.sent(datagrams, transmit.contents.len()),
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Err(e),
+            // Closed ports, outages and firewalls: QUIC retransmits the data.
+            Err(_) => counters.count(Count::Error),
         }
+        Ok(())
     }
 
     fn poll_recv(
@@ -164,27 +159,22 @@ impl AsyncUdpSocket for DemuxSocket {
     ) -> Poll<io::Result<usize>> {
         let counters = &self.counters;
         for _ in 0..DISCARDS_AT_ONCE {
-            match self.inner.poll_recv(cx, bufs, meta) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(count)) => {
-                    let datagrams: usize = meta
-                        .iter()
-                        .take(count)
-                        .map(|m| m.len.div_ceil(m.stride.max(1)))
-                        .sum();
-                    if !counters.is_silent() {
-                        let bytes: usize = meta.iter().take(count).map(|m| m.len).sum();
-                        counters.received(datagrams as u64, bytes);
-                        for (buf, meta) in bufs.iter_mut().zip(meta).take(count) {
-                            self.demux(buf, meta);
-                        }
-                        // quinn skips empty buffers and polls again.
-                        return Poll::Ready(Ok(count));
-                    }
-                    counters.add(Count::Swallowed, datagrams as u64);
-                }
-                Poll::Ready(Err(_)) => counters.count(Count::Error),
+            let Ok(count) = ready!(self.inner.poll_recv(cx, bufs, meta)) else {
+                counters.count(Count::Error);
+                continue;
+            };
+            let batch = || meta.iter().take(count);
+            let datagrams = batch().map(|m| m.len.div_ceil(m.stride.max(1)) as u64).sum();
+            if counters.is_silent() {
+                counters.add(Count::Swallowed, datagrams);
+                continue;
             }
+            counters.received(datagrams, batch().map(|m| m.len).sum());
+            for (buf, meta) in bufs.iter_mut().zip(meta).take(count) {
+                self.demux(buf, meta);
+            }
+            // quinn skips empty buffers and polls again.
+            return Poll::Ready(Ok(count));
         }
         // Other tasks run before the next batch is dropped.
         cx.waker().wake_by_ref();

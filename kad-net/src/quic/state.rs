@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
 
 use kad_core::{NodeId, Source};
 use quinn::Endpoint;
@@ -20,6 +20,7 @@ use super::endpoint::Setup;
 use super::error::code;
 use super::extension::Extension;
 use super::frame::FrameSender;
+use super::gauge::{Gauge, GaugeGuard};
 use super::pool::{InUse, Link, Pool};
 use super::tasks::Tasks;
 use crate::mutex::Mutex;
@@ -29,14 +30,13 @@ use crate::transport::{Inbound, WireAddress as _};
 /// A request of a peer.
 pub(crate) type Request = Inbound<QuicAddress, QuicReply>;
 
-/// What an inbound request is about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Topic {
-    /// A Kademlia message.
-    Dht,
-    /// NAT traversal, for the extension.
-    Nat,
-}
+/// Divisor of the free request slots that one connection may take beyond its share. With the default limit of 1024, a
+/// single connection may have all its 64 streams, 20 greedy ones 19 requests each, and 100 of them 4.
+const PART_OF_FREE: usize = 7;
+
+/// Pending requests of one peer about NAT traversal: a client has a few checks, one renewal and one opening at a time.
+/// One more is refused as busy.
+const MAX_NAT_REQUESTS: usize = 8;
 
 /// The queues of inbound requests.
 pub(crate) struct Queues {
@@ -59,25 +59,26 @@ pub(crate) struct TransportState {
     pub(crate) reached: AddressBook,
     pub(crate) counters: Counters,
     pub(crate) tasks: Tasks,
-    pub(crate) duplicates: Arc<Duplicates>,
-    pub(crate) dials: Dials,
+    pub(super) duplicates: Arc<Duplicates>,
+    pub(super) dials: Dials,
     /// Empty once the transport is closed.
-    pub(crate) endpoints: Mutex<Vec<Endpoint>>,
+    pub(super) endpoints: Mutex<Vec<Endpoint>>,
     /// `None` once the transport is closed.
-    queues: Mutex<Option<Queues>>,
-    /// Requests that wait for their answer.
-    admitted: AtomicUsize,
-    /// Handshakes of peers in progress.
-    pub(crate) handshakes: AtomicUsize,
-    /// Those from addresses that a Retry has proven.
-    pub(crate) proven: Arc<FairSemaphore>,
-    /// Those from addresses that may be forged. Counted apart, so that they do not use up the share of the real host.
-    pub(crate) unproven: Arc<FairSemaphore>,
+    pub(super) queues: Mutex<Option<Queues>>,
+    /// Open connections, including draining ones.
+    pub(super) connections: Gauge,
+    /// Inbound requests that wait for their answer.
+    pub(super) admitted: Gauge,
+    /// Inbound handshakes in progress.
+    pub(super) handshakes: Gauge,
+    /// Permits for handshakes from addresses that a Retry has validated.
+    pub(super) proven: Arc<FairSemaphore>,
+    /// Permits for the others. They are separate, so that spoofed packets do not use up the share of the real host.
+    pub(super) unproven: Arc<FairSemaphore>,
 }
 
 #[derive(Default)]
 pub(crate) struct Counters {
-    pub(crate) connections: AtomicU64,
     pub(crate) dialled: AtomicU64,
     pub(crate) accepted: AtomicU64,
     pub(crate) refused: AtomicU64,
@@ -92,66 +93,47 @@ pub(crate) struct Counters {
 }
 
 impl TransportState {
-    pub(crate) fn new(
-        local: NodeId,
-        limits: QuicLimits,
-        setup: Setup,
-        sockets: Arc<SocketCounters>,
-        clock: Clock,
-        extension: Arc<dyn Extension>,
-        queues: Queues,
-    ) -> Self {
-        Self {
-            local,
-            pool: Pool::new(local, limits.connections),
-            proven: FairSemaphore::new(limits.pending_handshakes),
-            unproven: FairSemaphore::new(limits.pending_handshakes),
-            dials: Dials::new(limits.dials),
-            limits,
-            is_udp: true,
-            setup,
-            sockets,
-            clock,
-            extension,
-            reached: AddressBook::default(),
-            counters: Counters::default(),
-            tasks: Tasks::new(),
-            duplicates: Arc::default(),
-            endpoints: Mutex::default(),
-            queues: Mutex::new(Some(queues)),
-            admitted: AtomicUsize::new(0),
-            handshakes: AtomicUsize::new(0),
-        }
-    }
-
-    /// Whether dials to this address are pointless, because it has no route.
+    /// Whether a dial to this address would fail for lack of a route.
     pub(crate) fn is_unroutable(&self, to: IpAddr) -> bool {
         self.is_udp && super::dual_stack::is_unroutable(to)
     }
 
-    /// Queues a request. If the queue is full or the transport is closed, the request is dropped, and so refused as
-    /// busy. That of the DHT is never full: it has room for all admitted requests.
-    pub(crate) fn deliver(&self, topic: Topic, request: Request) {
+    /// The queue for requests about NAT traversal, or that for the DHT; `None` once the transport is closed.
+    pub(super) fn queue(&self, is_nat: bool) -> Option<mpsc::Sender<Request>> {
         let queues = self.queues.lock();
-        let refused = queues.as_ref().and_then(|queues| match topic {
-            Topic::Dht => queues.dht.try_send(request).err(),
-            Topic::Nat => queues.nat.try_send(request).err(),
-        });
-        drop(queues);
-        drop(refused);
+        let Queues { dht, nat } = queues.as_ref()?;
+        Some(if is_nat { nat } else { dht }.clone())
     }
 
-    /// Most open connections, retired ones included.
-    pub(crate) const fn open_limit(&self) -> u64 {
-        2 * self.limits.connections as u64
+    /// Admits an inbound request; `None` if too many are pending. Half of the limit is divided evenly between the
+    /// connections, so that peers that never read their answers cannot starve others. Of the other half, a connection
+    /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
+    pub(super) fn request_permit(&self, link: &Link, is_nat: bool) -> Option<RequestPermit> {
+        let limit = self.limits.inbound_requests;
+        let share = (limit / 2 / self.open_limit().max(1)).max(1);
+        let free = limit.div_ceil(2).saturating_sub(self.admitted.get());
+        Some(RequestPermit {
+            _nat: match is_nat {
+                true => Some(link.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
+                false => None,
+            },
+            _connection: link.waiting.try_increment(share + free.div_ceil(PART_OF_FREE))?,
+            _total: self.admitted.try_increment(limit)?,
+        })
+    }
+
+    /// The limit on open connections, including draining ones.
+    pub(super) const fn open_limit(&self) -> usize {
+        self.limits.connections.saturating_mul(2)
     }
 
     /// Adds the address at which the peer was reached in the other address family.
-    pub(crate) fn with_other_family(&self, peer: &NodeId, met: QuicAddress) -> QuicAddress {
-        match met.sockets() {
-            [at] => self.reached.address(self.clock.now(), peer, *at).unwrap_or(met),
-            _ => met,
-        }
+    pub(crate) fn with_other_family(&self, peer: &NodeId, address: QuicAddress) -> QuicAddress {
+        let &[socket] = address.sockets() else {
+            return address;
+        };
+        let both = self.reached.address(self.clock.now(), peer, socket);
+        both.unwrap_or(address)
     }
 
     /// The endpoint whose socket has the address family of `ip`.
@@ -161,9 +143,8 @@ impl TransportState {
         endpoints.iter().find(same).cloned()
     }
 
-    /// Closes everything: all tasks end, and every future resolves.
-    pub(crate) fn shut(&self) -> Vec<Endpoint> {
-        self.tasks.end();
+    /// Closes the pool, the queues and the endpoints, so that all tasks end and every future resolves.
+    pub(super) fn shut(&self) -> Vec<Endpoint> {
         self.pool.close();
         self.queues.lock().take();
         self.dials.close();
@@ -174,7 +155,7 @@ impl TransportState {
         endpoints
     }
 
-    /// The host of a caller. Unknown for virtual addresses, and for loopback unless `limit_loopback` is set.
+    /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless `limit_loopback` is set.
     pub(crate) fn source(&self, ip: IpAddr) -> Source {
         match is_virtual(ip) || ip.to_canonical().is_loopback() && !self.limits.limit_loopback {
             true => Source::UNKNOWN,
@@ -185,111 +166,23 @@ impl TransportState {
 
 /// Answers one request of a peer. Dropped without an answer, it refuses the request as busy.
 pub struct QuicReply {
-    pub(crate) send: FrameSender,
+    pub(super) send: FrameSender,
     pub(crate) link: InUse,
-    pub(crate) admitted: RequestPermit,
+    pub(super) _permit: RequestPermit,
+    pub(super) state: Arc<TransportState>,
 }
 
 impl fmt::Debug for QuicReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("QuicReply")
-            .field("to", &self.link.link().peer)
+            .field("to", &self.link.peer)
             .finish_non_exhaustive()
     }
 }
 
-/// An open connection, in the pool or retired; counted until it is dropped.
-pub(crate) struct ConnectionPermit(Arc<TransportState>);
-
-impl ConnectionPermit {
-    /// An outbound connection, which the pool limits.
-    pub(crate) fn dialled(state: &Arc<TransportState>) -> Self {
-        state.counters.connections.fetch_add(1, Relaxed);
-        Self(state.clone())
-    }
-
-    /// An inbound connection; `None` if too many retired ones are still open.
-    pub(crate) fn accepted(state: &Arc<TransportState>) -> Option<Self> {
-        let limit = state.open_limit();
-        let one_more = |count: u64| (count < limit).then_some(count + 1);
-        state
-            .counters
-            .connections
-            .fetch_update(Relaxed, Relaxed, one_more)
-            .ok()?;
-        Some(Self(state.clone()))
-    }
-}
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.0.counters.connections.fetch_sub(1, Relaxed);
-    }
-}
-
-/// Divisor of the free places that one connection may take beyond its share. With the default limit of 1024, a single
-/// connection may have all its 64 streams, 20 greedy ones 19 requests each, and 100 of them 4.
-const PART_OF_FREE: usize = 7;
-
-/// Pending requests of one peer about NAT traversal: a client has a few checks, one renewal and one opening at a time.
-/// One more is refused as busy.
-const MAX_NAT_REQUESTS: usize = 8;
-
-/// A request of a peer that waits for its answer; counted in total and for its connection until it is dropped.
-pub(crate) struct RequestPermit {
-    state: Arc<TransportState>,
-    link: Arc<Link>,
-    topic: Topic,
-}
-
-impl RequestPermit {
-    /// `None` if too many wait. Half of the places are even shares, one for each connection, so that peers that never
-    /// read their answers leave room for others. From the other half a connection may take a part of what is free
-    /// (dynamic thresholds, Choudhury and Hahne 1998).
-    pub(crate) fn new(state: &Arc<TransportState>, link: &Arc<Link>, topic: Topic) -> Option<Self> {
-        if topic == Topic::Nat {
-            let one_more = |count: usize| (count < MAX_NAT_REQUESTS).then_some(count + 1);
-            link.nat_requests.fetch_update(Relaxed, Relaxed, one_more).ok()?;
-        }
-        let admitted = Self::count(state, link);
-        if !admitted && topic == Topic::Nat {
-            link.nat_requests.fetch_sub(1, Relaxed);
-        }
-        admitted.then(|| Self {
-            state: state.clone(),
-            link: link.clone(),
-            topic,
-        })
-    }
-
-    fn count(state: &TransportState, link: &Link) -> bool {
-        let limit = state.limits.inbound_requests;
-        let open = usize::try_from(state.open_limit()).unwrap_or(usize::MAX);
-        let share = (limit / 2 / open.max(1)).max(1);
-        let before = link.waiting.fetch_add(1, Relaxed);
-        let one_more = |count: usize| {
-            let free = limit.div_ceil(2).saturating_sub(count);
-            let may = before < share + free.div_ceil(PART_OF_FREE);
-            (may && count < limit).then_some(count + 1)
-        };
-        if state.admitted.fetch_update(Relaxed, Relaxed, one_more).is_err() {
-            link.waiting.fetch_sub(1, Relaxed);
-            return false;
-        }
-        true
-    }
-
-    pub(crate) const fn state(&self) -> &Arc<TransportState> {
-        &self.state
-    }
-}
-
-impl Drop for RequestPermit {
-    fn drop(&mut self) {
-        if self.topic == Topic::Nat {
-            self.link.nat_requests.fetch_sub(1, Relaxed);
-        }
-        self.link.waiting.fetch_sub(1, Relaxed);
-        self.state.admitted.fetch_sub(1, Relaxed);
-    }
+/// Counts an inbound request against its limits until it is dropped.
+pub(super) struct RequestPermit {
+    _nat: Option<GaugeGuard>,
+    _connection: GaugeGuard,
+    _total: GaugeGuard,
 }

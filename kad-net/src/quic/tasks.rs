@@ -1,41 +1,45 @@
-//! Waits for the end of all tasks of a transport. Each task holds a token.
+//! Tracks the tasks of a transport, so that closing it can wait for them.
 
-use std::convert::Infallible;
-
-use crate::mutex::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::watch;
 
 /// Held by everything that must end before the transport is closed.
 #[derive(Clone)]
-pub(crate) struct TaskToken(#[expect(dead_code, reason = "held, never used")] mpsc::Sender<Infallible>);
+pub(crate) struct TaskToken(watch::Receiver<bool>);
 
-/// Creates tokens, and waits until all are dropped.
-pub(crate) struct Tasks {
-    token: Mutex<Option<TaskToken>>,
-    gone: tokio::sync::Mutex<mpsc::Receiver<Infallible>>,
-}
+/// Issues tokens and waits until all are dropped. The value of the channel is whether the transport is closed.
+pub(crate) struct Tasks(watch::Sender<bool>);
 
 impl Tasks {
     pub(crate) fn new() -> Self {
-        let (sender, receiver) = mpsc::channel(1);
-        Self {
-            token: Mutex::new(Some(TaskToken(sender))),
-            gone: tokio::sync::Mutex::new(receiver),
+        Self(watch::Sender::new(false))
+    }
+
+    /// A new token; `None` once the transport is closed.
+    pub(crate) fn token(&self) -> Option<TaskToken> {
+        Some(TaskToken(self.0.subscribe())).filter(|token| !*token.0.borrow())
+    }
+
+    /// Spawns a task that holds a token. Drops it instead if the transport is closed.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(token) = self.token() {
+            tokio::spawn(async move {
+                task.await;
+                drop(token);
+            });
         }
     }
 
-    /// A new token; `None` once the transport closes.
-    pub(crate) fn token(&self) -> Option<TaskToken> {
-        self.token.lock().clone()
-    }
-
-    /// Creates no more tokens.
+    /// Issues no more tokens.
     pub(crate) fn end(&self) {
-        self.token.lock().take();
+        self.0.send_replace(true);
     }
 
-    /// Resolves when no token is left, and not before [`end`](Self::end).
+    pub(crate) fn is_closed(&self) -> bool {
+        *self.0.borrow()
+    }
+
+    /// Resolves when no token is left.
     pub(crate) async fn all_gone(&self) {
-        let _ = self.gone.lock().await.recv().await;
+        self.0.closed().await;
     }
 }

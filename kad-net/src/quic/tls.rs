@@ -10,7 +10,7 @@ use kad_core::{Keypair, NetworkId, NodeId, PublicKey};
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate};
@@ -19,9 +19,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme,
 };
 
-use super::error::BindError;
-
-/// The server name in every handshake. It is the same for all nodes, so that it tells an observer nothing.
+/// The server name in every handshake. It is the same for all nodes, so that it reveals nothing to an observer.
 pub(crate) const SERVER_NAME: &str = "nkad";
 
 /// Prefix of the ALPN protocol name of application connections; the network follows.
@@ -55,7 +53,7 @@ impl NetworkSecret {
     }
 }
 
-/// Without the secret.
+/// Omits the secret.
 impl std::fmt::Debug for NetworkSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("NetworkSecret")
@@ -74,32 +72,25 @@ impl Tls {
         keypair: &Keypair,
         network: NetworkId,
         secret: Option<NetworkSecret>,
-    ) -> Result<Self, BindError> {
-        let broken = |e: &dyn std::fmt::Display| BindError::Certificate {
-            reason: e.to_string(),
-        };
+    ) -> Result<Self, Box<dyn std::error::Error>> {
         let pkcs8 = pkcs8(keypair);
-        let certificate = certificate(&pkcs8).map_err(|e| broken(&e))?;
+        let certificate = certificate(&pkcs8)?;
         let membership = secret
             .as_ref()
             .map(|secret| CertificateDer::from(secret.membership(&keypair.public()).as_bytes().to_vec()));
         let chain: Vec<_> = [certificate].into_iter().chain(membership).collect();
         let key = || PrivateKeyDer::Pkcs8(pkcs8.clone_key());
         let provider = Arc::new(provider());
-        let verifier = Arc::new(Ed25519Only {
-            provider: provider.clone(),
-            secret,
-        });
+        let algorithms = provider.signature_verification_algorithms;
+        let verifier = Arc::new(Ed25519Only { algorithms, secret });
         let requests = format!("nkad/3/{network}").into_bytes();
         let applications = [APPLICATION_PREFIX, network.to_string().as_bytes()].concat();
 
         let mut client = rustls::ClientConfig::builder_with_provider(provider.clone())
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|e| broken(&e))?
+            .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone())
-            .with_client_auth_cert(chain.clone(), key())
-            .map_err(|e| broken(&e))?;
+            .with_client_auth_cert(chain.clone(), key())?;
         client.alpn_protocols = vec![requests.clone()];
         client.resumption = Resumption::disabled();
         client.enable_early_data = false;
@@ -107,20 +98,18 @@ impl Tls {
         application.alpn_protocols = vec![applications.clone()];
 
         let mut server = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13])
-            .map_err(|e| broken(&e))?
+            .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(verifier)
-            .with_single_cert(chain, key())
-            .map_err(|e| broken(&e))?;
+            .with_single_cert(chain, key())?;
         server.alpn_protocols = vec![requests, applications];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         server.max_early_data_size = 0;
 
         Ok(Self {
-            client: Arc::new(QuicClientConfig::try_from(client).map_err(|e| broken(&e))?),
-            application: Arc::new(QuicClientConfig::try_from(application).map_err(|e| broken(&e))?),
-            server: Arc::new(QuicServerConfig::try_from(server).map_err(|e| broken(&e))?),
+            client: Arc::new(client.try_into()?),
+            application: Arc::new(application.try_into()?),
+            server: Arc::new(server.try_into()?),
         })
     }
 }
@@ -189,7 +178,7 @@ fn certificate(pkcs8: &PrivatePkcs8KeyDer<'_>) -> Result<CertificateDer<'static>
 /// network has a secret. The id is compared after the handshake, where the expected one is known.
 #[derive(Debug)]
 struct Ed25519Only {
-    provider: Arc<CryptoProvider>,
+    algorithms: WebPkiSupportedAlgorithms,
     secret: Option<NetworkSecret>,
 }
 
@@ -199,7 +188,7 @@ impl Ed25519Only {
         let is_member = match (&self.secret, chain) {
             (None, []) => true,
             // Hashes are compared in constant time.
-            (Some(secret), [shown]) => secret.membership(&key) == *shown.as_ref(),
+            (Some(secret), [proof]) => secret.membership(&key) == *proof.as_ref(),
             _ => false,
         };
         match is_member {
@@ -222,12 +211,7 @@ impl Ed25519Only {
                 PeerIncompatible::NoSignatureSchemesInCommon,
             ));
         }
-        verify_tls13_signature(
-            message,
-            certificate,
-            signed,
-            &self.provider.signature_verification_algorithms,
-        )
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
     }
 }
 
@@ -346,7 +330,7 @@ mod tests {
 
     fn verifier(secret: Option<[u8; 32]>) -> Ed25519Only {
         Ed25519Only {
-            provider: Arc::new(provider()),
+            algorithms: provider().signature_verification_algorithms,
             secret: secret.map(NetworkSecret::new),
         }
     }

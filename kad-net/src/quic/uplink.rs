@@ -1,14 +1,13 @@
-//! The uplink of this node: large frames take turns on it, and one window for all connections limits what is on its
-//! way.
+//! Paces large frames with one congestion window for all connections, so that they do not fill the uplink's queue.
 //!
 //! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
-//! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are given to QUIC
-//! only as fast as earlier ones are acknowledged, so that packets wait in queues for about [`TARGET`]. The window
-//! follows the delay as that of LEDBAT does (RFC 6817), with one difference: it belongs to the node and not to a
-//! connection. Small frames never wait here.
+//! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are written to
+//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET`]. The window is
+//! delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames are not
+//! paced.
 //!
-//! A turn is over once the last byte of a frame was given to QUIC. Requests and answers take turns with each other, so
-//! that a node that stores a file still answers. A peer that acknowledges nothing while others do loses its turn after
+//! One frame at a time holds the [`Turn`], until its last byte is written. Requests and answers alternate, so that a
+//! node that stores a file still answers. A peer that acknowledges nothing while others do blocks them for at most
 //! [`QUIET`].
 
 use std::any::Any;
@@ -16,70 +15,67 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::mutex::Mutex;
 use bytes::Bytes;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn::{Connection, SendStream, StoppedError, VarInt, WriteError};
 use quinn_proto::RttEstimator;
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
-/// Frames with more bytes take turns. Two packets: messages of lookups have one or two.
+use crate::mutex::Mutex;
+
+/// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
 const LARGE: usize = 2400;
 
-/// For how long packets may wait in queues because of large frames. RFC 6817 allows at most 100 ms; with a tenth of it,
-/// lookups over a line with a round trip of 15 ms take less than twice their usual time.
+/// Target queuing delay. RFC 6817 allows at most 100 ms; with a tenth of it, lookups over a line with a round trip of
+/// 15 ms take less than twice their usual time.
 const TARGET: Duration = Duration::from_millis(10);
 
-/// The least window: four packets, of which two are acknowledged together.
+/// Four packets, of which two are acknowledged together.
 const LEAST: u64 = 4 * 1200;
 
-/// The window of a node that has not sent anything large yet: the initial window of QUIC (RFC 9002, section 7.2).
+/// The initial window of QUIC (RFC 9002, section 7.2).
 const FIRST: u64 = 10 * 1200;
 
-/// The largest window: 100 ms of a line with 5 Gbit/s.
+/// 100 ms of a line with 5 Gbit/s.
 const MAX_WINDOW: u64 = 64 * 1024 * 1024;
 
-/// The window is adjusted once in a round of this length, or in two round trips if that is longer. The least delay of a
-/// round counts: a queue is always there, while a busy processor or a peer that collects acknowledgements delays some
-/// packets only.
+/// The window is adjusted once in a round of this length, or in two round trips if that is longer. The minimum delay of
+/// a round counts: a standing queue delays all packets, a busy processor or delayed acknowledgements only some.
 const ROUND: Duration = Duration::from_millis(200);
 
-/// The window stops doubling when this number of packets in a row have waited for longer than [`TARGET`].
+/// Slow start ends after this many consecutive packets with a queuing delay above [`TARGET`].
 const DELAYED: u32 = 8;
 
-/// A peer that has acknowledged nothing for so long, while others have, gets the rest of its frame at once: QUIC holds
-/// it back until the peer answers.
+/// If a peer has acknowledged nothing for this long while others have, the rest of its frame is written at once. QUIC
+/// holds it back until the peer answers.
 const QUIET: Duration = Duration::from_millis(250);
 
-/// The same where no peer has acknowledged anything: then the uplink may be down for a moment.
+/// Replaces [`QUIET`] if no peer has acknowledged anything, as the uplink may be down for a moment.
 const OUTAGE: Duration = Duration::from_secs(2);
 
-/// A frame is abandoned if it takes longer than others by this factor, and longer than [`PATIENT`], so that the next
-/// candidate gets the record.
+/// A frame is abandoned if it takes longer than the average by this factor, so that the next candidate gets the record.
 const SLOWER: u32 = 10;
 
-/// See [`SLOWER`].
+/// No frame is abandoned as slow before this time.
 const PATIENT: Duration = Duration::from_secs(2);
 
 /// Interval of reports that the queue advances: a third of the time for which the state machine waits for one.
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// Which queue a large frame waits in.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Queue {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Queue {
     Requests,
     Answers,
 }
 
-/// The right to give bytes to QUIC, until it is dropped.
-pub(crate) type Turn<'a> = tokio::sync::MutexGuard<'a, ()>;
-
-/// Why a large frame was not delivered.
+/// Why a frame was not delivered.
 #[derive(Debug)]
-pub(crate) enum Undelivered {
-    /// The stream or its connection is over.
+pub(super) enum Undelivered {
+    /// The stream or its connection has ended.
     Broken(WriteError),
-    /// The peer takes much longer than others.
+    /// The peer reads too slowly.
     Slow,
 }
 
@@ -89,49 +85,46 @@ impl From<WriteError> for Undelivered {
     }
 }
 
-/// Why a stream is over before the peer has all of its frame.
+/// The error for a stream that has ended before the peer had its whole frame.
 fn undelivered(stopped: Result<Option<VarInt>, StoppedError>) -> Undelivered {
     Undelivered::Broken(match stopped {
         Ok(Some(code)) => WriteError::Stopped(code),
         Ok(None) => WriteError::ClosedStream,
-        Err(StoppedError::ConnectionLost(error)) => WriteError::ConnectionLost(error),
-        Err(StoppedError::ZeroRttRejected) => WriteError::ZeroRttRejected,
+        Err(error) => error.into(),
     })
 }
 
-/// How many bytes of large frames may be on their way, and how many are. Pure state.
+/// The congestion window for large frames, in bytes.
 #[derive(Debug)]
 struct Window {
     size: u64,
     in_flight: u64,
-    /// No queue was seen yet, or none any more: the window doubles in each round trip, as in the slow start of TCP.
+    /// Whether the window doubles in each round trip, as there is no queuing delay.
     doubling: bool,
-    /// Packets in a row that waited for longer than [`TARGET`].
+    /// Consecutive packets with a queuing delay above [`TARGET`].
     delayed: u32,
     round: Round,
-    /// How long large frames take, smoothed; zero before the first.
+    /// Smoothed delivery time of large frames; zero before the first.
     usual: Duration,
 }
 
-/// What was seen since this instant.
+/// The measurements of one round.
 #[derive(Debug)]
 struct Round {
-    since: Instant,
-    /// The least time that a packet waited in queues.
-    wait: Duration,
-    /// The least round trip of a path.
-    least: Duration,
-    /// Whether the window was in use, so that it is known whether more would go through.
-    full: bool,
+    start: Instant,
+    min_delay: Duration,
+    min_rtt: Duration,
+    /// Whether the window was in use; otherwise the round does not show that a larger one would fit.
+    was_full: bool,
 }
 
 impl Round {
-    const fn new(since: Instant) -> Self {
+    const fn new(start: Instant) -> Self {
         Self {
-            since,
-            wait: Duration::MAX,
-            least: Duration::MAX,
-            full: false,
+            start,
+            min_delay: Duration::MAX,
+            min_rtt: Duration::MAX,
+            was_full: false,
         }
     }
 }
@@ -152,15 +145,15 @@ impl Window {
         self.size.saturating_sub(self.in_flight)
     }
 
-    /// Records that `bytes` of large frames were acknowledged by a packet that was queued for `wait`, on a path whose
-    /// minimum round-trip time is `least`.
-    fn on_ack(&mut self, now: Instant, bytes: u64, wait: Duration, least: Duration) {
+    /// Records the acknowledgement of `bytes` of large frames in a packet with this queuing delay.
+    fn on_ack(&mut self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
         let is_full = 2 * self.in_flight >= self.size;
         self.in_flight = self.in_flight.saturating_sub(bytes);
-        self.round.full |= is_full;
-        self.round.wait = self.round.wait.min(wait);
-        self.round.least = self.round.least.min(least);
-        self.delayed = if wait > TARGET { self.delayed + 1 } else { 0 };
+        let round = &mut self.round;
+        round.was_full |= is_full;
+        round.min_delay = round.min_delay.min(delay);
+        round.min_rtt = round.min_rtt.min(min_rtt);
+        self.delayed = if delay > TARGET { self.delayed + 1 } else { 0 };
         if self.doubling {
             if self.delayed >= DELAYED {
                 self.doubling = false;
@@ -168,288 +161,271 @@ impl Window {
             } else if is_full {
                 self.size = (self.size + bytes).min(MAX_WINDOW);
             }
-        } else if now.saturating_duration_since(self.round.since) >= ROUND.max(2 * self.round.least) {
+        } else if now.saturating_duration_since(round.start) >= ROUND.max(2 * round.min_rtt) {
             self.end_round(now);
         }
     }
 
     fn end_round(&mut self, now: Instant) {
-        let Round {
-            wait, least, full, ..
-        } = self.round;
-        self.doubling = full && wait < TARGET / 2;
-        // With this window packets would wait for the target.
-        let factor = (least + TARGET).as_secs_f64() / (least + wait).as_secs_f64().max(1e-6);
-        let most = if full { 1.25 } else { 1.0 };
-        self.size = ((self.size as f64 * factor.clamp(0.5, most)) as u64).clamp(LEAST, MAX_WINDOW);
-        self.round = Round::new(now);
+        let round = std::mem::replace(&mut self.round, Round::new(now));
+        self.doubling = round.was_full && round.min_delay < TARGET / 2;
+        // Scaled by this factor, the window would cause the target delay.
+        let rtt = (round.min_rtt + round.min_delay).as_secs_f64().max(1e-6);
+        let factor = (round.min_rtt + TARGET).as_secs_f64() / rtt;
+        let factor = factor.clamp(0.5, if round.was_full { 1.25 } else { 1.0 });
+        self.size = ((self.size as f64 * factor) as u64).clamp(LEAST, MAX_WINDOW);
     }
 
-    /// A packet that was sent at this time was lost: the queue is shorter than the target. One cut in a round trip.
+    /// A loss means that the queue is shorter than the target. The window shrinks once in a round trip.
     fn on_loss(&mut self, now: Instant, sent: Instant) {
-        if sent >= self.round.since || self.doubling {
+        if sent >= self.round.start || self.doubling {
             self.doubling = false;
             self.size = (self.size / 4 * 3).max(LEAST);
             self.round = Round::new(now);
         }
     }
 
-    fn on_delivered(&mut self, took: Duration) {
+    fn on_delivered(&mut self, elapsed: Duration) {
         self.usual = match self.usual {
-            Duration::ZERO => took,
-            usual => usual / 8 * 7 + took / 8,
+            Duration::ZERO => elapsed,
+            usual => usual / 8 * 7 + elapsed / 8,
         };
     }
 
-    fn is_slow(&self, took: Duration) -> bool {
-        !self.usual.is_zero() && took > (self.usual * SLOWER).max(PATIENT)
+    fn is_slow(&self, elapsed: Duration) -> bool {
+        !self.usual.is_zero() && elapsed > (self.usual * SLOWER).max(PATIENT)
     }
 }
 
-/// See the first lines of this file.
+/// The window and the queues that all DHT connections of a node share.
 #[derive(Debug)]
 pub(crate) struct Uplink {
     window: Mutex<Window>,
-    /// Notifies the frame whose turn it is of acknowledgements.
-    room: Notify,
-    turn: tokio::sync::Mutex<()>,
-    /// Counts turns.
-    turns: AtomicU64,
-    /// At most one frame of each queue waits for the turn.
+    /// Wakes the holder of the permit when bytes have left the window.
+    released: Notify,
+    permit: tokio::sync::Mutex<()>,
+    permits_issued: AtomicU64,
+    /// At most one frame of each queue waits for the permit.
     queues: [tokio::sync::Mutex<()>; 2],
-    /// Whether frames to this machine take turns as well.
+    /// Whether frames to this machine are paced as well.
     limits_loopback: bool,
-    origin: Instant,
-    /// When a peer acknowledged something the last time, in milliseconds.
-    heard: AtomicU64,
+    /// The time of the last acknowledgement of any peer.
+    last_ack: Mutex<Instant>,
 }
 
 impl Uplink {
-    pub(crate) fn new(limits_loopback: bool) -> Arc<Self> {
+    pub(super) fn new(limits_loopback: bool) -> Arc<Self> {
         let now = Instant::now();
         Arc::new(Self {
             window: Mutex::new(Window::new(now)),
-            room: Notify::new(),
-            turn: tokio::sync::Mutex::default(),
-            turns: AtomicU64::new(0),
+            released: Notify::new(),
+            permit: tokio::sync::Mutex::default(),
+            permits_issued: AtomicU64::new(0),
             queues: Default::default(),
             limits_loopback,
-            origin: now,
-            heard: AtomicU64::new(0),
+            last_ack: Mutex::new(now),
         })
     }
 
-    /// Whether a frame of this size has to wait for its turn on the way to this peer.
-    pub(crate) fn is_queue_for(&self, connection: &Connection, size: usize) -> bool {
+    /// Whether a frame of this size to this peer needs a [`Turn`].
+    pub(super) fn is_queue_for(&self, connection: &Connection, size: usize) -> bool {
         size > LARGE
             && (self.limits_loopback || !connection.remote_address().ip().to_canonical().is_loopback())
     }
 
-    /// Waits for the turn to send a large frame.
-    pub(crate) async fn turn(&self, queue: Queue) -> Turn<'_> {
-        // Dropped when the turn has come, so that the next frame of the queue waits for it.
-        let _waiting = self.queues[queue as usize].lock().await;
-        let turn = self.turn.lock().await;
-        self.turns.fetch_add(1, Relaxed);
-        turn
+    /// Waits for the permit to send a large frame.
+    pub(super) async fn turn(&self, queue: Queue) -> Turn<'_> {
+        let _head_of_queue = self.queues[queue as usize].lock().await;
+        let guard = self.permit.lock().await;
+        self.permits_issued.fetch_add(1, Relaxed);
+        Turn {
+            uplink: self,
+            queue,
+            _guard: guard,
+        }
     }
 
-    /// Waits for the turn of a request, and reports while other frames get theirs. They may be those of another state
-    /// machine, so the one of the request would take the uplink for stalled.
-    pub(crate) async fn turn_reporting(&self, advanced: impl Fn()) -> Turn<'_> {
-        let mut turn = std::pin::pin!(self.turn(Queue::Requests));
+    /// Waits for the permit for a request, and reports while other frames get theirs. Those may belong to another state
+    /// machine, so that of the request would otherwise consider the uplink stalled.
+    pub(super) async fn turn_reporting(&self, advanced: impl Fn()) -> Turn<'_> {
+        let mut acquire = std::pin::pin!(self.turn(Queue::Requests));
         loop {
-            let before = self.turns.load(Relaxed);
-            match tokio::time::timeout(REPORT_EVERY, &mut turn).await {
-                Ok(turn) => return turn,
-                Err(_) if self.turns.load(Relaxed) != before => advanced(),
+            let before = self.permits_issued.load(Relaxed);
+            match timeout(REPORT_EVERY, &mut acquire).await {
+                Ok(permit) => return permit,
+                Err(_) if self.permits_issued.load(Relaxed) != before => advanced(),
                 Err(_) => {}
             }
         }
     }
 
-    /// Sends a frame whose turn has come on a stream, and waits until the peer's host has acknowledged all of it, or is
-    /// silent. `first` goes before it.
-    pub(crate) async fn send(
-        &self,
-        connection: &Connection,
-        stream: &mut SendStream,
-        turn: Turn<'_>,
-        queue: Queue,
-        first: Option<u8>,
-        mut frame: Bytes,
-    ) -> Result<(), Undelivered> {
-        let mut turn = Some(turn);
-        let begun = Instant::now();
-        let lane = Lane::of(connection).map(Lane::begin);
-        let stopped = stream.stopped();
-        tokio::pin!(stopped);
-        let mut first = first.map(|first| Bytes::copy_from_slice(&[first]));
-        while !frame.is_empty() {
-            let granted = match &lane {
-                Some(lane) if turn.is_some() => tokio::select! {
-                    biased;
-                    // A peer that has ended acknowledges nothing more, and others wait for the turn.
-                    stopped = &mut stopped => return Err(undelivered(stopped)),
-                    granted = self.grant(lane, frame.len()) => granted,
-                },
-                _ => frame.len(),
-            };
-            let mut parts = Vec::from_iter(first.take());
-            parts.push(frame.split_to(granted));
-            let write = stream.write_all_chunks(&mut parts);
-            tokio::pin!(write);
-            match tokio::time::timeout(QUIET, &mut write).await {
-                Ok(written) => written?,
-                Err(_) => {
-                    // The peer does not read, so that nothing of this is on the uplink.
-                    turn = None;
-                    let written = tokio::time::timeout(PATIENT, write).await;
-                    written.map_err(|_| Undelivered::Slow)??;
-                }
-            }
-            if let Queue::Answers = queue
-                && turn.is_some()
-                && !frame.is_empty()
-            {
-                // All readers get some in turn, so that none of them takes this node for dead.
-                drop(turn.take());
-                turn = Some(self.turn(queue).await);
-            }
-        }
-        drop(turn);
-        // Dropped, a stream is finished anyway.
-        let _ = stream.finish();
+    /// Waits until some of the `remaining` bytes of a frame may be written, and returns how many.
+    async fn grant(&self, flow: &Lane, remaining: usize) -> usize {
         loop {
-            match tokio::time::timeout(QUIET / 2, &mut stopped).await {
-                Ok(Ok(None)) => {
-                    self.window.lock().on_delivered(begun.elapsed());
-                    return Ok(());
-                }
-                Ok(stopped) => return Err(undelivered(stopped)),
-                Err(_) if lane.as_ref().is_none_or(|lane| lane.0.is_quiet()) => return Ok(()),
-                Err(_) if self.window.lock().is_slow(begun.elapsed()) => return Err(Undelivered::Slow),
-                Err(_) => {}
-            }
-        }
-    }
-
-    /// Waits until some of the requested bytes may be given to QUIC.
-    async fn grant(&self, lane: &Begun, wanted: usize) -> usize {
-        loop {
-            let acknowledged = self.room.notified();
+            let released = self.released.notified();
             {
                 let mut window = self.window.lock();
-                let room = usize::try_from(window.room()).unwrap_or(usize::MAX);
-                // No crumbs: each would be a packet.
-                if room >= wanted.min(LEAST as usize / 2) {
-                    let granted = room.min(wanted);
+                let available = usize::try_from(window.room()).unwrap_or(usize::MAX);
+                // Tiny writes would each become a packet (silly window syndrome, RFC 813).
+                if available >= remaining.min(LEAST as usize / 2) {
+                    let granted = available.min(remaining);
                     window.in_flight += granted as u64;
-                    lane.0.in_flight.fetch_add(granted as u64, Relaxed);
+                    flow.in_flight.fetch_add(granted as u64, Relaxed);
                     return granted;
                 }
             }
-            if tokio::time::timeout(QUIET / 2, acknowledged).await.is_err() {
-                if lane.0.is_quiet() {
-                    return wanted;
+            if timeout(QUIET / 2, released).await.is_err() {
+                if flow.is_quiet() {
+                    return remaining;
                 }
-                // Those that hold the window may be dead.
-                if self.since(&self.heard) > OUTAGE / 2 {
+                // The peers whose bytes fill the window may be dead.
+                if self.last_ack.lock().elapsed() > OUTAGE / 2 {
                     self.window.lock().in_flight = 0;
                 }
             }
         }
     }
-
-    fn now(&self) -> u64 {
-        u64::try_from(self.origin.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    fn since(&self, then: &AtomicU64) -> Duration {
-        Duration::from_millis(self.now().saturating_sub(then.load(Relaxed)))
-    }
 }
 
-/// What one connection has of the window.
-#[derive(Debug)]
-struct Lane {
-    uplink: Arc<Uplink>,
-    /// Bytes of large frames that the peer has not acknowledged.
-    in_flight: AtomicU64,
-    /// Large frames that are being sent.
-    frames: AtomicUsize,
-    /// When the peer acknowledged something the last time, or a frame began, in milliseconds.
-    heard: AtomicU64,
+/// The exclusive right to write a large frame.
+pub(super) struct Turn<'a> {
+    uplink: &'a Uplink,
+    queue: Queue,
+    _guard: tokio::sync::MutexGuard<'a, ()>,
 }
 
-/// A large frame that is being sent on a lane.
-struct Begun(Arc<Lane>);
-
-impl Lane {
-    /// The lane of a connection, if its path is measured.
-    fn of(connection: &Connection) -> Option<Arc<Self>> {
-        let measured = connection.congestion_state().into_any().downcast::<Measured>();
-        measured.ok().map(|measured| measured.lane)
-    }
-
-    fn begin(self: Arc<Self>) -> Begun {
-        self.frames.fetch_add(1, Relaxed);
-        self.heard.store(self.uplink.now(), Relaxed);
-        Begun(self)
-    }
-
-    /// Whether the peer has not acknowledged anything for a while, although the uplink works.
-    fn is_quiet(&self) -> bool {
-        let silent = self.uplink.since(&self.heard);
-        silent > OUTAGE || (silent > QUIET && self.uplink.since(&self.uplink.heard) < QUIET / 2)
-    }
-
-    fn on_ack(&self, now: Instant, bytes: u64, wait: Duration, least: Duration) {
-        let heard = self.uplink.now();
-        self.heard.store(heard, Relaxed);
-        self.uplink.heard.store(heard, Relaxed);
-        let mut window = self.uplink.window.lock();
-        let held = self.in_flight.load(Relaxed);
-        let released = held.min(bytes);
-        self.in_flight.store(held - released, Relaxed);
-        window.on_ack(now, released, wait, least);
-        drop(window);
-        self.uplink.room.notify_one();
-    }
-}
-
-impl Drop for Begun {
-    /// Headers and retransmissions are counted as well when they are acknowledged, and what was given up never is.
-    fn drop(&mut self) {
-        let lane = &self.0;
-        if lane.frames.fetch_sub(1, Relaxed) == 1 {
-            let mut window = lane.uplink.window.lock();
-            let left = lane.in_flight.swap(0, Relaxed);
-            window.in_flight = window.in_flight.saturating_sub(left);
-            drop(window);
-            lane.uplink.room.notify_one();
+impl Turn<'_> {
+    /// Writes `header` and `frame`, and waits until the peer has acknowledged all of it or is silent.
+    pub(super) async fn send(
+        self,
+        connection: &Connection,
+        stream: &mut SendStream,
+        mut header: Bytes,
+        mut frame: Bytes,
+    ) -> Result<(), Undelivered> {
+        let (uplink, queue, started) = (self.uplink, self.queue, Instant::now());
+        let mut permit = Some(self);
+        let active = Begun::new(connection);
+        let mut stopped = std::pin::pin!(stream.stopped());
+        while !frame.is_empty() {
+            let granted = match &active {
+                Some(Begun(flow)) if permit.is_some() => tokio::select! {
+                    biased;
+                    // A peer that has ended acknowledges nothing more, and others wait for the permit.
+                    stopped = &mut stopped => return Err(undelivered(stopped)),
+                    granted = uplink.grant(flow, frame.len()) => granted,
+                },
+                _ => frame.len(),
+            };
+            let mut parts = [std::mem::take(&mut header), frame.split_to(granted)];
+            let mut write = std::pin::pin!(stream.write_all_chunks(&mut parts));
+            match timeout(QUIET, &mut write).await {
+                Ok(written) => written?,
+                Err(_) => {
+                    // The peer does not read, so these bytes are not on the uplink.
+                    permit = None;
+                    timeout(PATIENT, write).await.map_err(|_| Undelivered::Slow)??;
+                }
+            }
+            if queue == Queue::Answers && permit.is_some() && !frame.is_empty() {
+                // Answers are sent round-robin, so that no requester times out.
+                drop(permit.take());
+                permit = Some(uplink.turn(queue).await);
+            }
+        }
+        drop(permit);
+        // An error shows in `stopped`.
+        let _ = stream.finish();
+        loop {
+            match timeout(QUIET / 2, &mut stopped).await {
+                Ok(Ok(None)) => {
+                    uplink.window.lock().on_delivered(started.elapsed());
+                    return Ok(());
+                }
+                Ok(stopped) => return Err(undelivered(stopped)),
+                Err(_) if active.as_ref().is_none_or(|active| active.0.is_quiet()) => return Ok(()),
+                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => return Err(Undelivered::Slow),
+                Err(_) => {}
+            }
         }
     }
 }
 
-/// Makes the congestion controllers of all connections, which are QUIC's own and report to the uplink.
-pub(crate) struct MeasuredFactory(pub(crate) Arc<Uplink>);
+/// The share of one connection in the window.
+#[derive(Debug)]
+struct Lane {
+    uplink: Arc<Uplink>,
+    /// Unacknowledged bytes of large frames. Changed only under the lock of the window.
+    in_flight: AtomicU64,
+    /// Large frames that are being sent.
+    frames: AtomicUsize,
+    /// The time of the last acknowledgement of the peer, or of the start of a frame.
+    last_ack: Mutex<Instant>,
+}
 
-impl ControllerFactory for MeasuredFactory {
+impl Lane {
+    /// Whether the peer has not acknowledged anything for a while, although the uplink works.
+    fn is_quiet(&self) -> bool {
+        let silent = self.last_ack.lock().elapsed();
+        silent > OUTAGE || (silent > QUIET && self.uplink.last_ack.lock().elapsed() < QUIET / 2)
+    }
+
+    fn on_ack(&self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
+        // `now` is when the packet was received, which can be much earlier on a busy machine.
+        *self.last_ack.lock() = Instant::now();
+        *self.uplink.last_ack.lock() = Instant::now();
+        let mut window = self.uplink.window.lock();
+        let released = self.in_flight.load(Relaxed).min(bytes);
+        self.in_flight.fetch_sub(released, Relaxed);
+        window.on_ack(now, released, delay, min_rtt);
+        drop(window);
+        self.uplink.released.notify_one();
+    }
+}
+
+/// A large frame that is being sent.
+struct Begun(Arc<Lane>);
+
+impl Begun {
+    /// `None` if the connection has another congestion controller.
+    fn new(connection: &Connection) -> Option<Self> {
+        let controller = connection.congestion_state().into_any();
+        let flow = controller.downcast::<Measured>().ok()?.lane;
+        flow.frames.fetch_add(1, Relaxed);
+        *flow.last_ack.lock() = Instant::now();
+        Some(Self(flow))
+    }
+}
+
+impl Drop for Begun {
+    /// The last frame releases the rest of the flow's bytes. The count is inexact: acknowledgements include headers and
+    /// retransmissions, and abandoned bytes are never acknowledged.
+    fn drop(&mut self) {
+        let flow = &self.0;
+        if flow.frames.fetch_sub(1, Relaxed) == 1 {
+            let mut window = flow.uplink.window.lock();
+            window.in_flight = window.in_flight.saturating_sub(flow.in_flight.swap(0, Relaxed));
+            drop(window);
+            flow.uplink.released.notify_one();
+        }
+    }
+}
+
+impl ControllerFactory for Uplink {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let heard = self.0.now();
         Box::new(Measured {
             inner: Arc::new(CubicConfig::default()).build(now, current_mtu),
             lane: Arc::new(Lane {
-                uplink: self.0.clone(),
+                uplink: self,
                 in_flight: AtomicU64::new(0),
                 frames: AtomicUsize::new(0),
-                heard: AtomicU64::new(heard),
+                last_ack: Mutex::new(now),
             }),
         })
     }
 }
 
+/// quinn's CUBIC, which also reports acknowledgements and losses to the uplink.
 struct Measured {
     inner: Box<dyn Controller>,
     lane: Arc<Lane>,
@@ -462,9 +438,8 @@ impl Controller for Measured {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
-        let took = now.saturating_duration_since(sent);
-        self.lane
-            .on_ack(now, bytes, took.saturating_sub(rtt.min()), rtt.min());
+        let delay = now.saturating_duration_since(sent).saturating_sub(rtt.min());
+        self.lane.on_ack(now, bytes, delay, rtt.min());
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
@@ -511,8 +486,8 @@ mod tests {
 
     use super::*;
 
-    /// What a line with this rate and round trip makes of the window: bytes delivered in a second after the first two,
-    /// and the longest time that a packet waited then.
+    /// Simulates the window on a line. Returns the bytes delivered in the third second, and the longest queuing delay in
+    /// it.
     fn line(bytes_per_second: u64, round_trip: Duration, buffer: Duration) -> (u64, Duration) {
         const PACKET: u64 = 1200;
         const WARM: Duration = Duration::from_secs(2);
