@@ -29,20 +29,18 @@
 //! # });
 //! ```
 //!
-//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused. It does
-//! not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
+//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused.
+//! It does not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
 
 mod checks;
 mod exchange;
-mod round_trips;
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, PublicKey};
 
-use self::exchange::Bench;
+use self::exchange::{Bench, Keys};
 use crate::Transport;
 
 /// Opens nodes of one network for the suite.
@@ -61,7 +59,7 @@ pub trait Factory: Sync {
     /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
     /// that has failed or the request was answered.
     ///
-    /// The default does nothing: the suite then cannot tell whether the transport checks proofs of identity at all.
+    /// The default does nothing: the suite then does not check whether the transport verifies identities.
     fn impersonate(
         &self,
         _claimed: PublicKey,
@@ -73,7 +71,7 @@ pub trait Factory: Sync {
 
     /// Cuts the connections of a node without notifying its peers, for example by opening it again at the same address.
     ///
-    /// The default returns the node unchanged: the suite then cannot tell whether dead connections are replaced.
+    /// The default returns the node unchanged: the suite then does not check whether dead connections are replaced.
     fn restart(
         &self,
         node: Self::Transport,
@@ -124,6 +122,26 @@ pub enum Requirement {
     PeerClosed,
 }
 
+impl Requirement {
+    const ALL: [Self; 15] = [
+        Self::ProvenIdentities,
+        Self::WrongIdentityRefused,
+        Self::ImpostorRefused,
+        Self::Identify,
+        Self::FrameSizes,
+        Self::ManyAtOnce,
+        Self::CancelledRequest,
+        Self::CancelledAccept,
+        Self::DroppedReply,
+        Self::Nowhere,
+        Self::Warmth,
+        Self::RoundTrips,
+        Self::SecondDial,
+        Self::Close,
+        Self::PeerClosed,
+    ];
+}
+
 /// A failed requirement.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{requirement:?}: {what}")]
@@ -140,38 +158,28 @@ pub struct Violation {
 /// # Errors
 /// If a requirement fails.
 pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
-    let bench = &mut Bench::new(factory);
-    checks::proven_identities(bench).await?;
-    checks::wrong_identity_refused(bench).await?;
-    checks::impostor_refused(bench).await?;
-    checks::identify(bench).await?;
-    checks::frame_sizes(bench).await?;
-    checks::many_at_once(bench).await?;
-    checks::cancelled_request(bench).await?;
-    checks::cancelled_accept(bench).await?;
-    checks::dropped_reply(bench).await?;
-    checks::nowhere(bench).await?;
-    checks::warmth(bench).await?;
-    round_trips::round_trips(bench).await?;
-    checks::second_dial(bench).await?;
-    checks::close(bench).await?;
-    checks::peer_closed(bench).await
-}
-
-impl Requirement {
-    fn violation(self, what: impl fmt::Display) -> Violation {
-        let what = what.to_string();
-        Violation {
-            requirement: self,
-            what,
-        }
+    let keys = Keys::default();
+    for requirement in Requirement::ALL {
+        let bench = Bench::open(factory, &keys).await;
+        let outcome = match requirement {
+            Requirement::ProvenIdentities => bench.proven_identities().await,
+            Requirement::WrongIdentityRefused => bench.wrong_identity_refused().await,
+            Requirement::ImpostorRefused => bench.impostor_refused().await,
+            Requirement::Identify => bench.identify().await,
+            Requirement::FrameSizes => bench.frame_sizes().await,
+            Requirement::ManyAtOnce => bench.many_at_once().await,
+            Requirement::CancelledRequest => bench.cancelled_request().await,
+            Requirement::CancelledAccept => bench.cancelled_accept().await,
+            Requirement::DroppedReply => bench.dropped_reply().await,
+            Requirement::Nowhere => bench.nowhere().await,
+            Requirement::Warmth => bench.warmth().await,
+            Requirement::RoundTrips => bench.round_trips().await,
+            Requirement::SecondDial => bench.second_dial().await,
+            Requirement::Close => bench.closed().await,
+            Requirement::PeerClosed => bench.peer_closed().await,
+        };
+        outcome.map_err(|what| Violation { requirement, what })?;
+        bench.close().await;
     }
-
-    /// Returns an error of this requirement if `holds` is false.
-    fn check(self, holds: bool, what: impl fmt::Display) -> Result<(), Violation> {
-        match holds {
-            true => Ok(()),
-            false => Err(self.violation(what)),
-        }
-    }
+    Ok(())
 }
