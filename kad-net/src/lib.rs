@@ -1,7 +1,7 @@
 //! Carries Kademlia requests between nodes.
 //!
 //! ```text
-//!   kad-core's Request ──wire──► frame ──transport──► frame ──wire──► Request, proven
+//!   kad-core's Request ──wire──► frame ──transport──► frame ──wire──► verified Request
 //! ```
 //!
 //! - [`transport`] is the interface: a [`Transport`] moves opaque frames between nodes and authenticates the nodes.
@@ -10,11 +10,11 @@
 //! - [`mod@line`] has the access lines of the memory transport and of the simulator: rate, delay and queue.
 //! - [`nat`] has the state machines for NAT traversal, without I/O; the module `peer` runs them over QUIC.
 //! - [`semaphore`] shares a limited number of permits fairly between address groups.
-//! - [`conformance`] proves any [`Transport`], these two and yours.
+//! - [`conformance`] tests any implementation of [`Transport`].
 //!
-//! This crate decides nothing: `kad-core` chooses which peers to ask, how long to wait and what to store. It retries
-//! nothing beyond one dial, and has no timeout of its own but that of a handshake. Without default features it is all
-//! of this except QUIC. The bytes are described in `docs/protocol.md`.
+//! `kad-core` chooses which peers to ask, how long to wait and what to store. This crate retries only a request on a
+//! dead pooled connection, and has no request timeout. Without default features it has all modules except QUIC.
+//! `docs/protocol.md` describes the wire format.
 #![forbid(unsafe_code)]
 
 pub mod conformance;

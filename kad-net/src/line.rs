@@ -101,8 +101,8 @@ impl Line {
     }
 
     /// One-way time of a frame from this line to another one, without queues: the delay `between` the lines, half a
-    /// round trip of each, jitter, and a round trip for each loss. `share` draws numbers from 0 to below 1; lines
-    /// without jitter and loss draw none.
+    /// round trip of each, jitter, and a round trip for each loss. `share` returns random numbers from 0 to below
+    /// 1; it is not called for lines without jitter and loss.
     pub fn transit(
         &self,
         to: &Self,

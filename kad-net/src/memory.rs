@@ -20,7 +20,7 @@
 //! # });
 //! ```
 //!
-//! Delays and losses are drawn from one seed, so a single-threaded run on the paused clock is reproducible. The first
+//! Delays and losses are derived from one seed, so a single-threaded run on the paused clock is reproducible. The first
 //! exchange of two nodes takes one more round trip, like the handshake of a real transport. No tasks are spawned:
 //! dropping the future of a request cancels it. There are no packets, so whole requests and answers are lost.
 //!
@@ -29,6 +29,7 @@
 
 mod member;
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -40,14 +41,14 @@ use kad_core::{Contact, Failure, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::member::{Member, State, Warm};
+use self::member::{Member, State};
 use crate::line::{HANDSHAKE, Line};
 use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with [`Failure::Busy`].
 ///
-/// Enough if a dozen peers each send a STORE to every holder at once.
+/// Enough if a dozen peers each send a STORE to every replica at once.
 pub const INBOX: usize = 256;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
@@ -64,7 +65,7 @@ type Report<'a> = &'a (dyn Fn(bool) + Sync);
 /// Delay and loss of the network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conditions {
-    /// One-way delay, drawn for each direction of each exchange. Default 0.
+    /// One-way delay, sampled for each direction of each exchange. Default 0.
     pub delay: RangeInclusive<Duration>,
     /// Share of requests and of answers that are lost, from 0 to 1. Default 0.
     pub loss: f64,
@@ -125,7 +126,7 @@ impl Network {
         }))
     }
 
-    /// Adds a node and vouches for its id.
+    /// Adds a node. Its id counts as authenticated.
     ///
     /// A previous node at this address is disconnected, as if another process had taken over its port.
     #[must_use]
@@ -143,7 +144,7 @@ impl Network {
         let previous = inner.members.insert(address, Arc::clone(&member));
         drop(inner);
         if let Some(previous) = previous {
-            previous.set(State::Cut);
+            previous.change(State::Up, State::Cut);
         }
         MemoryTransport {
             network: self.clone(),
@@ -180,29 +181,21 @@ impl Network {
         self.part([]);
     }
 
-    fn can_exchange(&self, one: SocketAddr, other: SocketAddr) -> bool {
-        let inner = self.0.inner.lock();
-        inner.partition.contains(&one) == inner.partition.contains(&other)
-    }
-
     fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
         self.0.inner.lock().members.get(&address).cloned()
     }
 
-    /// Removes a node, unless another one has its address by now.
+    /// Closes a node, and frees its address unless another node has taken it.
     fn leave(&self, member: &Member) {
-        let mut inner = self.0.inner.lock();
-        let address = member.contact.address;
-        if inner
-            .members
-            .get(&address)
-            .is_some_and(|there| there.number == member.number)
+        member.close();
+        if let Entry::Occupied(entry) = self.0.inner.lock().members.entry(member.contact.address)
+            && entry.get().number == member.number
         {
-            inner.members.remove(&address);
+            entry.remove();
         }
     }
 
-    /// Draws both directions at once, so that the order of draws is that in which requests begin.
+    /// Samples both directions at once, so that random numbers are used in the order in which requests begin.
     fn draw(&self) -> [Way; 2] {
         let Conditions { delay, loss } = &self.0.conditions;
         let mut inner = self.0.inner.lock();
@@ -215,10 +208,10 @@ impl Network {
         })
     }
 
-    /// Carries a frame over the line of the sender, the network and the line of the recipient.
+    /// Transmits a frame over the line of the sender, the network and the line of the recipient.
     async fn carry(&self, from: &Member, to: Option<&Member>, bytes: usize, way: &Way) {
         let now = self.now();
-        let line = *from.queues.lock().line();
+        let line = from.line();
         let transit = self.transit(&line, to, bytes, way);
         let left = from.queues.lock().send(now, bytes);
         let sending = Sending {
@@ -236,9 +229,9 @@ impl Network {
         }
     }
 
-    /// The time of a frame between two lines, without that in their queues.
+    /// The time of a frame between two lines, without queuing delays.
     fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, way: &Way) -> Duration {
-        let to = to.map_or(Line::IDEAL, |to| *to.queues.lock().line());
+        let to = to.map_or(Line::IDEAL, Member::line);
         from.transit(&to, way.delay, bytes, || self.0.inner.lock().share())
     }
 
@@ -249,7 +242,7 @@ impl Network {
 }
 
 impl Inner {
-    /// A number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
+    /// A random number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
     fn share(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
@@ -294,7 +287,7 @@ impl MemoryTransport {
         progress: Report<'_>,
     ) -> Result<Arc<Member>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE && self.member.queues.lock().line().up != u64::MAX;
+        let waits = bytes > LARGE && self.member.line().up != u64::MAX;
         if waits {
             progress(false);
         }
@@ -304,9 +297,8 @@ impl MemoryTransport {
         if waits {
             progress(true);
         }
-        let arrives = !way.lost && self.member.is_up() && self.can_reach(address);
         match self.network.find(address) {
-            Some(peer) if arrives && peer.is_up() => Ok(peer),
+            Some(peer) if self.arrives(address, way) && peer.is_up() => Ok(peer),
             _ => Err(unreachable().await),
         }
     }
@@ -356,8 +348,7 @@ impl MemoryTransport {
             fate = disconnected(&self.member, &peer) => return Err(fate),
         };
         answer_with(answer.as_ref().map_or(0, Bytes::len)).await;
-        let arrives = !back.lost && self.member.is_up() && self.can_reach(to.address);
-        if !arrives || peer.state() == State::Cut {
+        if !self.arrives(to.address, &back) || peer.state() == State::Cut {
             return Err(unreachable().await);
         }
         match answer {
@@ -372,8 +363,11 @@ impl MemoryTransport {
         }
     }
 
-    fn can_reach(&self, address: SocketAddr) -> bool {
-        self.network.can_exchange(self.member.contact.address, address)
+    /// Whether a frame between this node and `address` arrives, as far as this node and the network are concerned.
+    fn arrives(&self, address: SocketAddr, way: &Way) -> bool {
+        let partition = &self.network.0.inner.lock().partition;
+        let same_side = partition.contains(&self.member.contact.address) == partition.contains(&address);
+        !way.lost && self.member.is_up() && same_side
     }
 
     /// Waits for a handshake if the address belongs to a node without a connection to this one. Lost handshakes are
@@ -385,7 +379,7 @@ impl MemoryTransport {
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
             let left = self.member.queues.lock().send(now, HANDSHAKE);
-            let line = *self.member.queues.lock().line();
+            let line = self.member.line();
             let transit = |way| self.network.transit(&line, Some(&peer), HANDSHAKE, way);
             wait(left.since(now) + transit(&there) + transit(&back)).await;
         }
@@ -393,14 +387,14 @@ impl MemoryTransport {
 
     /// Records a connection between the two nodes. Returns whether there was one.
     fn connect(&self, peer: &Member) -> bool {
-        let warm = self.member.warm(peer.number);
-        if warm == Warm::New {
+        let is_new = self.member.warm(peer.number);
+        if is_new {
             self.member.count(|stats| stats.dialled += 1);
-            if peer.warm(self.member.number) == Warm::New {
+            if peer.warm(self.member.number) {
                 peer.count(|stats| stats.accepted += 1);
             }
         }
-        warm == Warm::Known
+        !is_new
     }
 
     /// Runs a future until this transport is closed.
@@ -414,7 +408,7 @@ impl MemoryTransport {
         tokio::select! {
             biased;
             result = work => result,
-            () = self.member.until(|state| state == State::Closed) => Err(MemoryError::Closed),
+            () = self.member.until(State::Closed) => Err(MemoryError::Closed),
         }
     }
 }
@@ -463,13 +457,12 @@ impl Transport for MemoryTransport {
     async fn accept(&self) -> Option<Inbound<SocketAddr, MemoryReply>> {
         tokio::select! {
             biased;
-            () = self.member.until(|state| state == State::Closed) => None,
+            () = self.member.until(State::Closed) => None,
             inbound = async { self.inbox.lock().await.recv().await } => inbound,
         }
     }
 
     async fn close(&self) {
-        self.member.set(State::Closed);
         self.network.leave(&self.member);
         let mut inbox = self.inbox.lock().await;
         inbox.close();
@@ -483,7 +476,6 @@ impl Transport for MemoryTransport {
 
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
-        self.member.set(State::Closed);
         self.network.leave(&self.member);
     }
 }
@@ -553,16 +545,17 @@ async fn unreachable() -> MemoryError {
 /// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a node was
 /// disconnected.
 async fn disconnected(us: &Member, peer: &Member) -> MemoryError {
+    let timeout = async {
+        tokio::select! {
+            () = peer.until(State::Cut) => {}
+            () = us.until(State::Cut) => {}
+        }
+        unreachable().await
+    };
     tokio::select! {
         biased;
-        () = peer.until(|state| state == State::Closed) => MemoryError::Unreachable,
-        error = async {
-            tokio::select! {
-                () = peer.until(|state| state == State::Cut) => {}
-                () = us.until(|state| state == State::Cut) => {}
-            }
-            unreachable().await
-        } => error,
+        () = peer.until(State::Closed) => MemoryError::Unreachable,
+        error = timeout => error,
     }
 }
 

@@ -5,16 +5,15 @@
 //! [`memory`](crate::memory) and `quic`, and a [`conformance`](crate::conformance) suite for all others.
 
 use std::fmt;
-use std::future::Future;
 use std::hash::Hash;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::wire::EncodeAddress;
 use kad_core::{Contact, Failure, NetworkId};
 
+pub use futures::future::BoxFuture;
 pub use kad_core::wire::MAX_FRAME;
 
 /// An address that consists of a few IP sockets.
@@ -194,6 +193,3 @@ pub struct TransportStats {
     /// Bytes of frames received.
     pub bytes_received: u64,
 }
-
-/// A boxed future.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -23,13 +23,6 @@ pub(super) enum State {
     Closed,
 }
 
-/// Whether two nodes were connected before.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Warm {
-    Known,
-    New,
-}
-
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) contact: Contact<SocketAddr>,
@@ -72,15 +65,9 @@ impl Member {
         self.state() == State::Up
     }
 
-    /// Sets the state; [`State::Closed`] is final.
-    pub(super) fn set(&self, to: State) {
-        self.state.send_if_modified(|state| {
-            let change = *state != State::Closed && *state != to;
-            if change {
-                *state = to;
-            }
-            change
-        });
+    /// Marks the node as closed, which is final.
+    pub(super) fn close(&self) {
+        self.state.send_replace(State::Closed);
     }
 
     /// Changes the state from `from` to `to`. Returns whether it was `from`.
@@ -95,22 +82,26 @@ impl Member {
     }
 
     /// Waits for a state; returns at once if it is already reached.
-    pub(super) async fn until(&self, wanted: impl Fn(State) -> bool) {
+    pub(super) async fn until(&self, wanted: State) {
         // The sender is a field of `self`, so waiting cannot fail.
-        let _ = self.state.subscribe().wait_for(|&state| wanted(state)).await;
+        let _ = self.state.subscribe().wait_for(|&state| state == wanted).await;
     }
 
-    /// Records a connection to the node with this number.
-    pub(super) fn warm(&self, number: u64) -> Warm {
-        let Counted { connected, .. } = &mut *self.counted.lock();
+    /// Records a connection to the node with this number. Returns whether it is new.
+    pub(super) fn warm(&self, number: u64) -> bool {
+        let connected = &mut self.counted.lock().connected;
         if connected.contains(&number) {
-            return Warm::Known;
+            return false;
         }
         if connected.len() >= MET {
             connected.pop_front();
         }
         connected.push_back(number);
-        Warm::New
+        true
+    }
+
+    pub(super) fn line(&self) -> Line {
+        *self.queues.lock().line()
     }
 
     /// Whether the node with this number counts as connected.
