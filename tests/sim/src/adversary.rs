@@ -4,7 +4,7 @@ use kad_core::{
     Contact, Difference, Duration, FindValue, Key, MAX_CLOSER, NodeId, Request, Response, UnixTime, Verdict,
 };
 
-use crate::{Census, Dice, Place};
+use crate::{Dice, NodeSet, SimAddress};
 
 /// The behaviour of a set of colluding nodes.
 ///
@@ -14,10 +14,10 @@ pub trait Adversary: Send {
     fn answer(
         &mut self,
         view: &mut View<'_>,
-        me: &Contact<Place>,
-        from: &Contact<Place>,
+        me: &Contact<SimAddress>,
+        from: &Contact<SimAddress>,
         request: &Request,
-    ) -> Option<Response<Place>>;
+    ) -> Option<Response<SimAddress>>;
 
     /// Called when the adversary starts, and again after each duration that it returns; `None` ends the calls. Requests
     /// pushed to `out` are sent, and their responses are discarded.
@@ -31,9 +31,9 @@ pub trait Adversary: Send {
 #[derive(Debug, Clone)]
 pub struct Act {
     /// The sender, one of the adversary's nodes.
-    pub from: Contact<Place>,
+    pub from: Contact<SimAddress>,
     /// The receiver.
-    pub to: Contact<Place>,
+    pub to: Contact<SimAddress>,
     /// The request to send.
     pub request: Request,
 }
@@ -44,7 +44,7 @@ pub struct View<'a> {
     /// The wall clock.
     pub unix: UnixTime,
     /// All nodes of all adversaries.
-    pub colluders: &'a Census,
+    pub colluders: &'a NodeSet,
     /// The random number generator.
     pub dice: &'a mut Dice,
 }
@@ -57,10 +57,10 @@ impl Adversary for Silent {
     fn answer(
         &mut self,
         _: &mut View<'_>,
-        _: &Contact<Place>,
-        _: &Contact<Place>,
+        _: &Contact<SimAddress>,
+        _: &Contact<SimAddress>,
         _: &Request,
-    ) -> Option<Response<Place>> {
+    ) -> Option<Response<SimAddress>> {
         None
     }
 }
@@ -70,21 +70,23 @@ impl Adversary for Silent {
 #[derive(Debug, Clone, Copy)]
 pub struct Lying {
     /// Colluders per response, usually k.
-    pub told: usize,
+    pub contacts_per_response: usize,
 }
 
 impl Adversary for Lying {
     fn answer(
         &mut self,
         view: &mut View<'_>,
-        me: &Contact<Place>,
-        from: &Contact<Place>,
+        me: &Contact<SimAddress>,
+        from: &Contact<SimAddress>,
         request: &Request,
-    ) -> Option<Response<Place>> {
+    ) -> Option<Response<SimAddress>> {
         let mut lie = |target| {
-            let mut closer = view.colluders.closest(target, self.told.min(MAX_CLOSER) + 1);
+            let mut closer = view
+                .colluders
+                .closest(target, self.contacts_per_response.min(MAX_CLOSER) + 1);
             closer.retain(|contact| contact.id != me.id);
-            closer.truncate(self.told.min(MAX_CLOSER));
+            closer.truncate(self.contacts_per_response.min(MAX_CLOSER));
             closer
         };
         Some(match request {
@@ -133,17 +135,17 @@ impl Adversary for Lying {
 #[derive(Debug, Clone)]
 pub struct Framing {
     /// The honest nodes.
-    pub honest: Census,
+    pub honest: NodeSet,
     /// Contacts per response, usually k.
-    pub told: usize,
+    pub contacts_per_response: usize,
 }
 
 /// Honest nodes that a framing node tries to hide from each requester.
 const FRAMED: usize = 4;
 
 impl Framing {
-    fn frame(&self, view: &mut View<'_>, target: Key, closer: &mut Vec<Contact<Place>>) {
-        let count = self.told.min(MAX_CLOSER);
+    fn frame(&self, view: &mut View<'_>, target: Key, closer: &mut Vec<Contact<SimAddress>>) {
+        let count = self.contacts_per_response.min(MAX_CLOSER);
         let victims = self.honest.closest(target, FRAMED);
         let mut limbs = target.to_limbs();
         // Half of the contacts are colluders, for requesters that reject the forged ones.
@@ -159,11 +161,14 @@ impl Adversary for Framing {
     fn answer(
         &mut self,
         view: &mut View<'_>,
-        me: &Contact<Place>,
-        from: &Contact<Place>,
+        me: &Contact<SimAddress>,
+        from: &Contact<SimAddress>,
         request: &Request,
-    ) -> Option<Response<Place>> {
-        let mut response = Lying { told: self.told }.answer(view, me, from, request)?;
+    ) -> Option<Response<SimAddress>> {
+        let mut response = Lying {
+            contacts_per_response: self.contacts_per_response,
+        }
+        .answer(view, me, from, request)?;
         match (request, &mut response) {
             (Request::FindNode { target, .. }, Response::Nodes { closer, .. }) => {
                 self.frame(view, *target, closer);
@@ -181,9 +186,9 @@ impl Adversary for Framing {
 #[derive(Debug, Clone)]
 pub struct Flooding {
     /// The nodes under attack.
-    pub victims: Vec<Contact<Place>>,
+    pub victims: Vec<Contact<SimAddress>>,
     /// The Sybil nodes that send the requests.
-    pub crowd: Vec<Contact<Place>>,
+    pub sybil_nodes: Vec<Contact<SimAddress>>,
     /// Requests per victim and second.
     pub rate: usize,
     next: usize,
@@ -192,10 +197,14 @@ pub struct Flooding {
 impl Flooding {
     /// Creates a flood of `rate` requests per victim and second.
     #[must_use]
-    pub const fn new(victims: Vec<Contact<Place>>, crowd: Vec<Contact<Place>>, rate: usize) -> Self {
+    pub const fn new(
+        victims: Vec<Contact<SimAddress>>,
+        sybil_nodes: Vec<Contact<SimAddress>>,
+        rate: usize,
+    ) -> Self {
         Self {
             victims,
-            crowd,
+            sybil_nodes,
             rate,
             next: 0,
         }
@@ -206,17 +215,20 @@ impl Adversary for Flooding {
     fn answer(
         &mut self,
         view: &mut View<'_>,
-        me: &Contact<Place>,
-        from: &Contact<Place>,
+        me: &Contact<SimAddress>,
+        from: &Contact<SimAddress>,
         request: &Request,
-    ) -> Option<Response<Place>> {
-        Lying { told: MAX_CLOSER }.answer(view, me, from, request)
+    ) -> Option<Response<SimAddress>> {
+        Lying {
+            contacts_per_response: MAX_CLOSER,
+        }
+        .answer(view, me, from, request)
     }
 
     fn act(&mut self, _: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         for victim in &self.victims {
             for _ in 0..self.rate {
-                let from = *self.crowd.get(self.next % self.crowd.len().max(1))?;
+                let from = *self.sybil_nodes.get(self.next % self.sybil_nodes.len().max(1))?;
                 self.next += 1;
                 out.push(Act {
                     from,

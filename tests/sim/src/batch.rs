@@ -99,7 +99,7 @@ impl Plan {
 
     /// The number of parallel runs.
     #[must_use]
-    pub fn side_by_side(&self) -> usize {
+    pub fn parallel_runs(&self) -> usize {
         self.threads.clamp(1, self.seeds.max(1))
     }
 
@@ -119,21 +119,23 @@ impl Plan {
         let work = || {
             let mut done = Vec::new();
             loop {
-                let place = next.fetch_add(1, Ordering::Relaxed);
-                let Some(&seed) = seeds.get(place) else {
+                let index = next.fetch_add(1, Ordering::Relaxed);
+                let Some(&seed) = seeds.get(index) else {
                     return done;
                 };
                 let result = self.one(subject, seed, watch);
                 if result.is_err() {
                     stop();
                 }
-                done.push((place, result));
+                done.push((index, result));
             }
         };
         let mut results: Vec<_> = thread::scope(|scope| {
             let mut threads = Vec::new();
-            for _ in 0..self.side_by_side() {
-                let thread = thread::Builder::new().stack_size(STACK).spawn_scoped(scope, work);
+            for _ in 0..self.parallel_runs() {
+                let thread = thread::Builder::new()
+                    .stack_size(STACK_SIZE)
+                    .spawn_scoped(scope, work);
                 match thread {
                     Ok(thread) => threads.push(thread),
                     Err(error) => {
@@ -146,7 +148,7 @@ impl Plan {
             let done = threads.into_iter().filter_map(|thread| thread.join().ok());
             Ok(done.flatten().collect())
         })?;
-        results.sort_unstable_by_key(|&(place, _)| place);
+        results.sort_unstable_by_key(|&(index, _)| index);
         results.into_iter().map(|(_, result)| result).collect()
     }
 
@@ -190,7 +192,7 @@ impl Plan {
 }
 
 /// The stack of the thread of a run: that of a main thread on Linux.
-const STACK: usize = 8 << 20;
+const STACK_SIZE: usize = 8 << 20;
 
 /// Extracts the message of a panic.
 pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
@@ -202,7 +204,7 @@ pub(crate) fn message(panic: &(dyn Any + Send)) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::experiments::Unwatched;
+    use crate::experiments::NoProgress;
     use crate::report::Row;
 
     /// Reports its seed, and panics at 13.
@@ -237,7 +239,7 @@ mod tests {
     }
 
     fn traces(plan: Plan) -> Result<Vec<u64>, BatchError> {
-        let runs = plan.run(&Echo, &|_| Box::new(Unwatched))?;
+        let runs = plan.run(&Echo, &|_| Box::new(NoProgress))?;
         Ok(runs.iter().map(|run| run.report.trace).collect())
     }
 
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_panics_is_told_with_its_seed() {
+    fn a_panic_is_reported_with_its_seed() {
         let error = traces(plan(11, 4, 2)).expect_err("13 panics");
         let BatchError::Panicked { seed, message } = error else {
             panic!("{error}")
@@ -265,11 +267,11 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_begun_after_a_panic() {
+    fn no_run_starts_after_a_panic() {
         let begun = AtomicUsize::new(0);
         let error = plan(13, 1000, 1).run(&Echo, &|_| {
             begun.fetch_add(1, Ordering::Relaxed);
-            Box::new(Unwatched)
+            Box::new(NoProgress)
         });
         assert!(error.is_err());
         assert_eq!(begun.into_inner(), 1);
@@ -277,8 +279,8 @@ mod tests {
 
     #[test]
     fn no_more_run_at_a_time_than_there_are_seeds() {
-        assert_eq!(plan(1, 3, 8).side_by_side(), 3);
-        assert_eq!(plan(1, 3, 2).side_by_side(), 2);
-        assert_eq!(plan(1, 0, 0).side_by_side(), 1);
+        assert_eq!(plan(1, 3, 8).parallel_runs(), 3);
+        assert_eq!(plan(1, 3, 2).parallel_runs(), 2);
+        assert_eq!(plan(1, 0, 0).parallel_runs(), 1);
     }
 }

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use kad_core::{Contact, Key, NodeId};
 
-use crate::Place;
+use crate::SimAddress;
 
 /// A set of nodes with nearest-neighbour queries. The simulation has one for running servers and one for adversaries;
 /// experiments may build their own.
 #[derive(Debug, Clone, Default)]
-pub struct Census(BTreeMap<NodeId, Place>);
+pub struct NodeSet(BTreeMap<NodeId, SimAddress>);
 
-impl Census {
+impl NodeSet {
     /// Adds a node.
-    pub fn insert(&mut self, contact: Contact<Place>) {
+    pub fn insert(&mut self, contact: Contact<SimAddress>) {
         self.0.insert(contact.id, contact.address);
     }
 
@@ -41,15 +41,15 @@ impl Census {
     }
 
     /// All of them, in the order of their ids.
-    pub fn iter(&self) -> impl Iterator<Item = Contact<Place>> + '_ {
-        self.0.iter().map(|(&id, &place)| Contact::new(id, place))
+    pub fn iter(&self) -> impl Iterator<Item = Contact<SimAddress>> + '_ {
+        self.0.iter().map(|(&id, &address)| Contact::new(id, address))
     }
 
     /// The `n` nearest to a point, nearest first; all if there are fewer.
     ///
     /// Searches the longest prefix of `target` that at least `n` nodes share: these are nearer than all others.
     #[must_use]
-    pub fn closest(&self, target: Key, n: usize) -> Vec<Contact<Place>> {
+    pub fn closest(&self, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
         let [first, ..] = target.to_limbs();
         let expected = (self.0.len() / n.max(1)).max(1).ilog2().min(62);
         let sharing = |bits: u32| {
@@ -72,7 +72,7 @@ impl Census {
             bits -= 1;
         }
         let mut found: Vec<_> = sharing(bits)
-            .map(|(&id, &place)| Contact::new(id, place))
+            .map(|(&id, &address)| Contact::new(id, address))
             .collect();
         found.sort_unstable_by_key(|contact| contact.id.distance(target));
         found.truncate(n);
@@ -80,8 +80,8 @@ impl Census {
     }
 }
 
-impl FromIterator<Contact<Place>> for Census {
-    fn from_iter<I: IntoIterator<Item = Contact<Place>>>(contacts: I) -> Self {
+impl FromIterator<Contact<SimAddress>> for NodeSet {
+    fn from_iter<I: IntoIterator<Item = Contact<SimAddress>>>(contacts: I) -> Self {
         Self(
             contacts
                 .into_iter()
@@ -101,16 +101,16 @@ mod tests {
         let mut dice = Dice::new(5);
         for nodes in [0, 1, 2, 19, 20, 21, 500] {
             let mut all: Vec<_> = (0..nodes)
-                .map(|n| Contact::new(dice.key().to_node_id(), Place::new(n, Site::Private)))
+                .map(|n| Contact::new(dice.key().to_node_id(), SimAddress::new(n, Site::Private)))
                 .collect();
             // A Sybil cluster around one key.
             if nodes > 100 {
-                let crowd = dice.key().to_limbs();
+                let sybil_nodes = dice.key().to_limbs();
                 for (n, contact) in all.iter_mut().take(60).enumerate() {
-                    contact.id = NodeId::from_limbs([crowd[0], crowd[1], n as u64, 1]);
+                    contact.id = NodeId::from_limbs([sybil_nodes[0], sybil_nodes[1], n as u64, 1]);
                 }
             }
-            let census: Census = all.iter().copied().collect();
+            let census: NodeSet = all.iter().copied().collect();
             for round in 0..50 {
                 let target = match all.first() {
                     Some(first) if round % 2 == 0 => first.id.to_key(),

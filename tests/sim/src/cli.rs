@@ -58,7 +58,7 @@ enum Command {
 pub(crate) fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return misused(&error),
+        Err(error) => return print_usage_error(&error),
     };
     let json = cli.json;
     match cli.command.execute(json) {
@@ -84,7 +84,7 @@ impl Command {
 }
 
 /// Prints a message from clap. Help and version are not errors; with --json, usage errors are JSON too.
-fn misused(error: &clap::Error) -> ExitCode {
+fn print_usage_error(error: &clap::Error) -> ExitCode {
     if error.use_stderr() && std::env::args_os().any(|arg| arg == "--json") {
         let text = error.to_string();
         let first = text.split("\n\n").next().unwrap_or(&text);

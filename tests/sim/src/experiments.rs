@@ -73,9 +73,9 @@ pub trait Progress {
 
 /// Discards progress reports.
 #[derive(Debug, Clone, Copy)]
-pub struct Unwatched;
+pub struct NoProgress;
 
-impl Progress for Unwatched {
+impl Progress for NoProgress {
     fn stage(&self, _: &str, _: u64) {}
     fn done(&self, _: u64) {}
 }

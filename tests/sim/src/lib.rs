@@ -57,14 +57,14 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Happening`] |
+//! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Notification`] |
 //! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
 //! | [`Lines`] | access lines with a rate and a queue in each direction, if wanted |
 //! | [`nat`] | NAT types, and outcomes of connection attempts |
 //! | [`Sessions`], [`SessionTrace`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |
-//! | [`Place`], [`Site`] | addresses and address groups |
-//! | [`Census`] | the ground truth for lookups |
+//! | [`SimAddress`], [`Site`] | addresses and address groups |
+//! | [`NodeSet`] | the ground truth for lookups |
 //! | [`load`] | operations started at a fixed rate, and their outcomes |
 //! | [`traffic`] | message counts and encoded sizes |
 //! | [`report`] | results, published references and charts |
@@ -97,15 +97,15 @@ pub mod traffic;
 mod world;
 
 pub use self::batch::{Plan, Subject};
-pub use self::census::Census;
+pub use self::census::NodeSet;
 pub use self::check::{SEED_VARIABLE, check};
 pub use self::dice::Dice;
 pub use self::links::{Delay, Lines, Links, MIX};
-pub use self::place::{Place, Site, WIDE_GROUPS};
+pub use self::place::{SimAddress, Site, WIDE_GROUPS};
 pub use self::report::Report;
 pub use self::scenario::Scenario;
-pub use self::sessions::{MAX_TRACE, Returns, SessionTrace, Sessions, Span, TraceError};
+pub use self::sessions::{DurationModel, MAX_TRACE, Returns, SessionTrace, Sessions, TraceError};
 pub use self::summary::{Figure, Summary};
 pub use self::trace::Trace;
 pub use self::traffic::Traffic;
-pub use self::world::{BEGINNING, Growth, Happening, Served, World};
+pub use self::world::{Growth, Notification, START_TIME, Served, World};

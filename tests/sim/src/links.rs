@@ -61,12 +61,12 @@ impl Lines {
             Self::Ideal => Line::IDEAL,
             Self::Same(line) => line,
             Self::Mixed => {
-                let mut turn = (number as f64 * std::f64::consts::SQRT_2).fract();
+                let mut point = (number as f64 * std::f64::consts::SQRT_2).fract();
                 for (line, share) in MIX {
-                    if turn < share {
+                    if point < share {
                         return line;
                     }
-                    turn -= share;
+                    point -= share;
                 }
                 Line::FIBRE
             }
@@ -148,7 +148,7 @@ impl Links {
 
 /// Where a node is in the plane, in milliseconds, and how long its own line is.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Spot {
+pub(crate) struct Position {
     x: f32,
     y: f32,
     line: f32,
@@ -158,9 +158,9 @@ pub(crate) struct Spot {
 /// they meet within 8 % (see the test).
 const CLUSTERS: [(f64, f32, f32); 3] = [(0.651, 8.0, 166.0), (0.277, 92.0, 134.0), (0.072, 162.0, 23.0)];
 /// How far nodes lie from the centre of their cluster, each way, ms.
-const SPREAD: f32 = 4.3;
+const CLUSTER_DEVIATION: f32 = 4.3;
 /// The mean length of a node's own line, ms.
-const LINE: f32 = 9.6;
+const MEAN_ACCESS_DELAY: f32 = 9.6;
 
 /// The cost of a lost packet of a handshake: the first probe timeout of QUIC with its initial round trip of 333 ms
 /// (RFC 9002, section 6.2.2).
@@ -168,7 +168,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// By how much an acknowledgement may be late.
 const ACK_DELAY: Duration = Duration::from_millis(25);
 
-impl Spot {
+impl Position {
     /// The same position with an access line that adds no delay of its own.
     pub(crate) const fn without_line(self) -> Self {
         Self { line: 0.0, ..self }
@@ -179,7 +179,7 @@ impl Spot {
     /// Clusters take turns by the golden ratio, so that every network has its shares of them: half of all pairs share a
     /// cluster, and with random assignment the median of a network of a thousand would be anywhere between 50 and 85
     /// ms.
-    pub(crate) fn anywhere(number: usize, dice: &mut Dice) -> Self {
+    pub(crate) fn random(number: usize, dice: &mut Dice) -> Self {
         const GOLDEN: f64 = 0.618_033_988_749_894_9;
         let mut roll = (number as f64 * GOLDEN).fract();
         let mut at = CLUSTERS[CLUSTERS.len() - 1];
@@ -191,17 +191,20 @@ impl Spot {
             roll -= cluster.0;
         }
         let mut normal = || -> f32 { dice.draw(&rand_distr::StandardNormal) };
-        let (x, y) = (at.1 + SPREAD * normal(), at.2 + SPREAD * normal());
+        let (x, y) = (
+            at.1 + CLUSTER_DEVIATION * normal(),
+            at.2 + CLUSTER_DEVIATION * normal(),
+        );
         let line: f32 = dice.draw(&Exp1);
         Self {
             x,
             y,
-            line: LINE * line,
+            line: MEAN_ACCESS_DELAY * line,
         }
     }
 
     /// One way between two spots, in milliseconds.
-    fn apart(self, other: Self) -> f64 {
+    fn distance(self, other: Self) -> f64 {
         let (x, y) = (f64::from(self.x - other.x), f64::from(self.y - other.y));
         (x * x + y * y).sqrt() + f64::from(self.line) + f64::from(other.line)
     }
@@ -209,13 +212,13 @@ impl Spot {
 
 impl Links {
     /// One way, without jitter and loss.
-    pub(crate) fn one_way(&self, from: Spot, to: Spot, dice: &mut Dice) -> Duration {
+    pub(crate) fn one_way(&self, from: Position, to: Position, dice: &mut Dice) -> Duration {
         match self.delay {
             Delay::Even { shortest, longest } => {
-                let span = longest.saturating_sub(shortest);
-                shortest + span.mul_f64(dice.share())
+                let width = longest.saturating_sub(shortest);
+                shortest + width.mul_f64(dice.share())
             }
-            Delay::Internet { scale } => Duration::from_secs_f64(from.apart(to) * scale / 1000.0),
+            Delay::Internet { scale } => Duration::from_secs_f64(from.distance(to) * scale / 1000.0),
         }
     }
 
@@ -258,17 +261,17 @@ impl Pool {
     }
 
     /// Marks a connection as used. If the pool overflows, evicts the least recently used one and returns its peer.
-    pub(crate) fn touch(&mut self, peer: u32, now: Instant, room: usize) -> Option<u32> {
+    pub(crate) fn touch(&mut self, peer: u32, now: Instant, capacity: usize) -> Option<u32> {
         match self.0.iter().rposition(|&(known, _)| known == peer) {
-            Some(place) => {
-                self.0[place..].rotate_left(1);
+            Some(index) => {
+                self.0[index..].rotate_left(1);
                 if let Some(last) = self.0.last_mut() {
                     last.1 = now;
                 }
                 None
             }
             None => {
-                let closed = (self.0.len() >= room.max(1)).then(|| self.0.remove(0).0);
+                let closed = (self.0.len() >= capacity.max(1)).then(|| self.0.remove(0).0);
                 self.0.push((peer, now));
                 closed
             }
@@ -291,12 +294,12 @@ mod tests {
         let links = Links::default();
         // A small network has them as well, if not as closely.
         for (nodes, within) in [(20_000, 0.08), (1_000, 0.15), (1_000, 0.15), (200, 0.2)] {
-            let spots: Vec<_> = (0..nodes)
-                .map(|number| Spot::anywhere(number, &mut dice))
+            let positions: Vec<_> = (0..nodes)
+                .map(|number| Position::random(number, &mut dice))
                 .collect();
             let mut delays: Vec<_> = (0..200_000)
                 .map(|_| {
-                    let (from, to) = (spots[dice.below(nodes)], spots[dice.below(nodes)]);
+                    let (from, to) = (positions[dice.below(nodes)], positions[dice.below(nodes)]);
                     1000.0 * links.one_way(from, to, &mut dice).as_secs_f64()
                 })
                 .collect();

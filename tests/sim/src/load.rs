@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kad_core::{Command, Duration, Event, Instant, Outcome, QueryId, QueryStats, Record, Slot, UnixTime};
 
-use crate::{Happening, Place, World};
+use crate::{Notification, SimAddress, World};
 
 /// One operation that has ended.
 #[derive(Debug)]
@@ -14,31 +14,31 @@ pub struct Done<T> {
     /// What the experiment noted when it began.
     pub note: T,
     /// The event that ended it; `None` if the node went down first.
-    pub event: Option<Event<Place>>,
+    pub event: Option<Event<SimAddress>>,
     /// The cost of the query.
-    pub effort: QueryStats,
+    pub query_stats: QueryStats,
 }
 
 impl<T> Done<T> {
     /// The outcome, if the query has succeeded.
     #[must_use]
-    pub fn outcome<O: Outcome<Place>>(&self) -> Option<O> {
+    pub fn outcome<O: Outcome<SimAddress>>(&self) -> Option<O> {
         self.event.clone()?.finished()?.result.ok()
     }
 }
 
 /// A node looks up a random point.
-pub(crate) fn look_up_anywhere(world: &mut World) -> (usize, Command<Place>, ()) {
-    let (node, target) = (world.anyone(), world.dice().key());
+pub(crate) fn random_lookup(world: &mut World) -> (usize, Command<SimAddress>, ()) {
+    let (node, target) = (world.random_server(), world.dice().key());
     (node, Command::FindNode { target }, ())
 }
 
 /// Builds a put of a random value from a random node, which succeeds at `enough` replicas. Also returns its slot.
-pub(crate) fn put_anywhere(
+pub(crate) fn random_put(
     world: &mut World,
     expiry: UnixTime,
     enough: usize,
-) -> (usize, Command<Place>, Slot) {
+) -> (usize, Command<SimAddress>, Slot) {
     let value = world.dice().key().to_bytes();
     let record = Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
     let slot = record.slot();
@@ -48,7 +48,7 @@ pub(crate) fn put_anywhere(
         pin: false,
         enough,
     };
-    (world.anyone(), command, slot)
+    (world.random_server(), command, slot)
 }
 
 /// Puts `count` random values with a lifetime of six days, `per_second` a second, from the nodes that `by` selects.
@@ -97,28 +97,31 @@ pub fn drive<T>(
     world: &mut World,
     count: usize,
     per_second: f64,
-    mut begin: impl FnMut(&mut World) -> (usize, Command<Place>, T),
+    mut begin: impl FnMut(&mut World) -> (usize, Command<SimAddress>, T),
     mut end: impl FnMut(&World, Done<T>),
 ) {
     let pause = Duration::from_secs_f64(1.0 / per_second);
-    let mut under_way: BTreeMap<QueryId, (usize, T)> = BTreeMap::new();
+    let mut pending: BTreeMap<QueryId, (usize, T)> = BTreeMap::new();
     let mut begun = 0;
-    while begun < count || !under_way.is_empty() {
+    while begun < count || !pending.is_empty() {
         let until = if begun < count {
             let (node, command, note) = begin(world);
             begun += 1;
             let query = world.command(node, command);
-            under_way.insert(query, (node, note));
+            pending.insert(query, (node, note));
             world.now().monotonic + pause
         } else {
             Instant::MAX
         };
-        while let Some(happening) = world.next(until) {
-            match happening {
-                Happening::Finished {
-                    query, event, effort, ..
+        while let Some(notification) = world.next(until) {
+            match notification {
+                Notification::Finished {
+                    query,
+                    event,
+                    query_stats,
+                    ..
                 } => {
-                    if let Some((node, note)) = under_way.remove(&query) {
+                    if let Some((node, note)) = pending.remove(&query) {
                         let event = Some(*event);
                         end(
                             world,
@@ -126,35 +129,35 @@ pub fn drive<T>(
                                 node,
                                 note,
                                 event,
-                                effort,
+                                query_stats,
                             },
                         );
                     }
                 }
-                Happening::Down { node: down } => {
-                    let lost: Vec<_> = under_way
+                Notification::Down { node: down } => {
+                    let lost: Vec<_> = pending
                         .iter()
                         .filter(|(_, (node, _))| *node == down)
                         .map(|(&id, _)| id)
                         .collect();
                     for query in lost {
-                        if let Some((node, note)) = under_way.remove(&query) {
-                            let effort = QueryStats::default();
+                        if let Some((node, note)) = pending.remove(&query) {
+                            let query_stats = QueryStats::default();
                             end(
                                 world,
                                 Done {
                                     node,
                                     note,
                                     event: None,
-                                    effort,
+                                    query_stats,
                                 },
                             );
                         }
                     }
                 }
-                Happening::Up { .. } | Happening::Woke { .. } => {}
+                Notification::Up { .. } | Notification::Wakeup { .. } => {}
             }
-            if begun == count && under_way.is_empty() {
+            if begun == count && pending.is_empty() {
                 break;
             }
         }

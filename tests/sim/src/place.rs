@@ -6,7 +6,7 @@ use kad_core::{Address, AddressGroups};
 ///
 /// It takes only four bytes, because each table in a network of 100,000 nodes holds about 300 addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place(u32);
+pub struct SimAddress(u32);
 
 /// Bits of an address that number the node: sixteen million nodes.
 const NUMBER_BITS: u32 = 24;
@@ -25,7 +25,7 @@ pub enum Site {
 /// The /16 over which [`Site::Scattered`] nodes are spread. About as many are announced on the internet.
 pub const WIDE_GROUPS: u32 = 40_000;
 
-impl Place {
+impl SimAddress {
     /// The most nodes that a simulation can number.
     pub const MAX_NUMBER: u32 = (1 << NUMBER_BITS) - 1;
 
@@ -59,7 +59,7 @@ impl Place {
 }
 
 /// The number and, where it is not private, the subnet.
-impl std::fmt::Debug for Place {
+impl std::fmt::Debug for SimAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 >> NUMBER_BITS {
             0 => write!(f, "#{}", self.number()),
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Place {
     }
 }
 
-impl Address for Place {
+impl Address for SimAddress {
     fn groups(&self) -> Option<AddressGroups> {
         let number = self.0 & Self::MAX_NUMBER;
         match self.0 >> NUMBER_BITS {

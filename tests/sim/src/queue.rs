@@ -17,7 +17,7 @@ use kad_core::Instant;
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
     /// Nothing before this time is left, and nothing may be put in before it.
-    reached: u64,
+    elapsed: u64,
     wheels: Vec<Wheel>,
     waiting: usize,
     payloads: Vec<Option<T>>,
@@ -25,28 +25,28 @@ pub(crate) struct Queue<T> {
 }
 
 /// Bits of a digit.
-const DIGIT: u32 = 6;
+const DIGIT_BITS: u32 = 6;
 
 /// Slots of a wheel.
-const SLOTS: usize = 1 << DIGIT;
+const SLOTS: usize = 1 << DIGIT_BITS;
 
 /// Digits of a time.
-const WHEELS: u32 = u64::BITS.div_ceil(DIGIT);
+const WHEELS: u32 = u64::BITS.div_ceil(DIGIT_BITS);
 
 /// Slots from this wheel on, 17 s and longer, give their memory back when they cascade: they are used once in a long
 /// while, and hold the timers of all nodes.
-const LONG: usize = 4;
+const FIRST_SHRINKING_WHEEL: usize = 4;
 
 #[derive(Debug)]
 struct Wheel {
     /// One bit for each slot that has something in it.
     occupied: u64,
-    slots: Vec<VecDeque<(u64, Ticket)>>,
+    slots: Vec<VecDeque<(u64, Item)>>,
 }
 
 /// A timer, which carries nothing, or the index of a payload.
 #[derive(Debug, Clone, Copy)]
-enum Ticket {
+enum Item {
     Timer(u32),
     Payload(u32),
 }
@@ -67,7 +67,7 @@ impl<T> Queue<T> {
             slots: (0..SLOTS).map(|_| VecDeque::new()).collect(),
         };
         Self {
-            reached: 0,
+            elapsed: 0,
             wheels: (0..WHEELS).map(|_| wheel()).collect(),
             waiting: 0,
             payloads: Vec::new(),
@@ -82,21 +82,21 @@ impl<T> Queue<T> {
 
     /// Schedules an event. One in the past is due next.
     pub(crate) fn push(&mut self, at: Instant, payload: T) {
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.payloads[place as usize] = Some(payload);
-                place
+        let index = match self.free.pop() {
+            Some(index) => {
+                self.payloads[index as usize] = Some(payload);
+                index
             }
             None => {
                 self.payloads.push(Some(payload));
                 (self.payloads.len() - 1) as u32
             }
         };
-        self.insert(at, Ticket::Payload(place));
+        self.insert(at, Item::Payload(index));
     }
 
     pub(crate) fn push_timer(&mut self, at: Instant, node: u32) {
-        self.insert(at, Ticket::Timer(node));
+        self.insert(at, Item::Timer(node));
     }
 
     /// Takes the next event that is not after `until`.
@@ -105,15 +105,15 @@ impl<T> Queue<T> {
             let level = self.wheels.iter().position(|wheel| wheel.occupied != 0)?;
             let slot = self.wheels[level].occupied.trailing_zeros();
             // Where the slot begins: the digits above are those of the time reached, those below are zero.
-            let shift = DIGIT * level as u32;
-            let above = self.reached.checked_shr(shift + DIGIT).unwrap_or(0);
-            let begins = above.checked_shl(shift + DIGIT).unwrap_or(0) | u64::from(slot) << shift;
+            let shift = DIGIT_BITS * level as u32;
+            let above = self.elapsed.checked_shr(shift + DIGIT_BITS).unwrap_or(0);
+            let begins = above.checked_shl(shift + DIGIT_BITS).unwrap_or(0) | u64::from(slot) << shift;
             if begins > until.as_micros() {
                 return None;
             }
-            self.reached = begins;
+            self.elapsed = begins;
             if level > 0 {
-                self.deal_out(level, slot as usize);
+                self.cascade(level, slot as usize);
                 continue;
             }
             let wheel = &mut self.wheels[0];
@@ -122,42 +122,42 @@ impl<T> Queue<T> {
             if events.is_empty() {
                 wheel.occupied &= !(1 << slot);
             }
-            let (at, ticket) = next?;
+            let (at, item) = next?;
             self.waiting -= 1;
-            let due = match ticket {
-                Ticket::Timer(node) => Due::Timer(node),
-                Ticket::Payload(place) => {
-                    self.free.push(place);
-                    Due::Payload(self.payloads[place as usize].take()?)
+            let due = match item {
+                Item::Timer(node) => Due::Timer(node),
+                Item::Payload(index) => {
+                    self.free.push(index);
+                    Due::Payload(self.payloads[index as usize].take()?)
                 }
             };
             return Some((Instant::from_micros(at), due));
         }
     }
 
-    fn insert(&mut self, at: Instant, ticket: Ticket) {
+    fn insert(&mut self, at: Instant, item: Item) {
         self.waiting += 1;
-        self.place(at.as_micros().max(self.reached), ticket);
+        self.add_to_wheel(at.as_micros().max(self.elapsed), item);
     }
 
-    fn place(&mut self, at: u64, ticket: Ticket) {
-        let differs = (at ^ self.reached).checked_ilog2().unwrap_or(0);
-        let level = differs / DIGIT;
-        let slot = (at >> (DIGIT * level)) as usize % SLOTS;
+    fn add_to_wheel(&mut self, at: u64, item: Item) {
+        let differs = (at ^ self.elapsed).checked_ilog2().unwrap_or(0);
+        let level = differs / DIGIT_BITS;
+        let slot = (at >> (DIGIT_BITS * level)) as usize % SLOTS;
         let wheel = &mut self.wheels[level as usize];
         wheel.occupied |= 1 << slot;
-        wheel.slots[slot].push_back((at, ticket));
+        wheel.slots[slot].push_back((at, item));
     }
 
     /// Moves the events of a slot whose time has come to the wheels below.
-    fn deal_out(&mut self, level: usize, slot: usize) {
+    fn cascade(&mut self, level: usize, slot: usize) {
         let wheel = &mut self.wheels[level];
         wheel.occupied &= !(1 << slot);
         let mut events = std::mem::take(&mut wheel.slots[slot]);
-        for (at, ticket) in events.drain(..) {
-            self.place(at, ticket);
+        for (at, item) in events.drain(..) {
+            self.add_to_wheel(at, item);
         }
-        if level < LONG {
+        if level < FIRST_SHRINKING_WHEEL {
             self.wheels[level].slots[slot] = events;
         }
     }
@@ -199,11 +199,11 @@ mod tests {
             for number in 0..4000_u64 {
                 if dice.chance(0.55) {
                     // From the same moment to years ahead, and often at times that were used before.
-                    let span = dice.roll() >> (64 - dice.below(50)).min(63);
+                    let delay = dice.roll() >> (64 - dice.below(50)).min(63);
                     let at = if dice.chance(0.3) {
                         (now | 0xfff) + 1
                     } else {
-                        now + span
+                        now + delay
                     };
                     queue.push(Instant::from_micros(at), number);
                     heap.push(Reverse((at, number)));
@@ -211,13 +211,13 @@ mod tests {
                     let until = now + (dice.roll() >> (64 - dice.below(50)).min(63));
                     let expected = heap.peek().filter(|Reverse((at, _))| *at <= until).copied();
                     match (queue.pop(Instant::from_micros(until)), expected) {
-                        (Some((at, Due::Payload(got))), Some(Reverse(wanted))) => {
+                        (Some((at, Due::Payload(got))), Some(Reverse(expected))) => {
                             heap.pop();
-                            assert_eq!((at.as_micros(), got), wanted);
-                            now = wanted.0;
+                            assert_eq!((at.as_micros(), got), expected);
+                            now = expected.0;
                         }
                         (None, None) => now = until,
-                        (got, wanted) => panic!("{got:?} in the place of {wanted:?}"),
+                        (got, expected) => panic!("{got:?} in the place of {expected:?}"),
                     }
                 }
                 assert_eq!(queue.len(), heap.len());

@@ -24,7 +24,7 @@ use kad_core::{Config, Duration, Key};
 pub use self::error::ScenarioError;
 use crate::batch::Subject;
 use crate::experiments::{Setup, node_bytes};
-use crate::{Growth, Links, Place, Report, SessionTrace, Sessions, Site};
+use crate::{Growth, Links, Report, SessionTrace, Sessions, SimAddress, Site};
 
 /// A network, and what happens to it.
 #[derive(Debug, Clone)]
@@ -39,14 +39,14 @@ pub struct Scenario {
     config: Arc<Config>,
     links: Links,
     partition: Option<Partition>,
-    life: Life,
+    churn: Churn,
     adversaries: Vec<Group>,
     load: Load,
 }
 
 /// The churn model.
 #[derive(Debug, Clone)]
-enum Life {
+enum Churn {
     /// No churn.
     Still,
     /// Sessions drawn from distributions.
@@ -71,7 +71,7 @@ struct Group {
     kind: Kind,
     members: Members,
     /// Contacts per forged response.
-    told: usize,
+    contacts_per_response: usize,
     /// The number of nodes whose tables are flooded.
     victims: usize,
     /// Requests per victim and second.
@@ -165,8 +165,8 @@ impl Scenario {
 
     /// The most nodes that this scenario can be run with: the simulation must number the Sybils, too.
     #[must_use]
-    pub fn most_nodes(&self) -> usize {
-        Place::MAX_NUMBER as usize - self.sybils()
+    pub fn max_nodes(&self) -> usize {
+        SimAddress::MAX_NUMBER as usize - self.sybils()
     }
 
     /// The fewest nodes that make a network.
@@ -192,9 +192,9 @@ impl Subject for Scenario {
     fn memory(&self, nodes: usize) -> u64 {
         /// A record in a store: the map's entries, its times, the record's own fields.
         const RECORD_BYTES: u64 = 400;
-        let traced = match &self.life {
-            Life::Trace(trace) => trace.nodes(),
-            Life::Still | Life::Sessions(_) => 0,
+        let traced = match &self.churn {
+            Churn::Trace(trace) => trace.nodes(),
+            Churn::Still | Churn::Sessions(_) => 0,
         };
         let nodes = (nodes.max(traced) + self.sybils()) as u64;
         let wide: u64 = self.config.table.wide.iter().map(|&size| u64::from(size)).sum();

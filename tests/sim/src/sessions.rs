@@ -12,16 +12,16 @@ use crate::Dice;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sessions {
     /// How long a node is up.
-    pub up: Span,
+    pub up: DurationModel,
     /// How long it is down before it comes back.
-    pub down: Span,
+    pub down: DurationModel,
     /// Whether the same node or a new one comes back.
     pub returns: Returns,
 }
 
 /// A distribution of durations.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Span {
+pub enum DurationModel {
     /// The exponential (memoryless) distribution.
     Exponential {
         /// The mean.
@@ -53,11 +53,11 @@ impl Sessions {
     #[must_use]
     pub const fn ipfs() -> Self {
         Self {
-            up: Span::Weibull {
+            up: DurationModel::Weibull {
                 shape: 0.607_7,
                 scale: Duration::from_secs(13_162),
             },
-            down: Span::Exponential {
+            down: DurationModel::Exponential {
                 mean: Duration::from_secs(3600),
             },
             returns: Returns::Itself,
@@ -68,14 +68,14 @@ impl Sessions {
     #[must_use]
     pub const fn strangers(mean: Duration) -> Self {
         Self {
-            up: Span::Exponential { mean },
-            down: Span::Fixed(Duration::from_secs(1)),
+            up: DurationModel::Exponential { mean },
+            down: DurationModel::Fixed(Duration::from_secs(1)),
             returns: Returns::Stranger,
         }
     }
 }
 
-impl Span {
+impl DurationModel {
     /// Draws a duration of at least 1 ms.
     pub fn draw(&self, dice: &mut Dice) -> Duration {
         let seconds = match self {
@@ -86,29 +86,29 @@ impl Span {
             Self::Weibull { shape, scale } => {
                 Weibull::new(scale.as_secs_f64(), *shape).map_or(0.0, |weibull| dice.draw(&weibull))
             }
-            Self::Fixed(span) => span.as_secs_f64(),
+            Self::Fixed(duration) => duration.as_secs_f64(),
         };
         /// About 100 years, in seconds.
-        const LONGEST: f64 = 3.2e9;
-        Duration::from_secs_f64(seconds.clamp(0.001, LONGEST))
+        const MAX_SECONDS: f64 = 3.2e9;
+        Duration::from_secs_f64(seconds.clamp(0.001, MAX_SECONDS))
     }
 
     /// Draws the remainder of a session observed at a random moment. Sessions are weighted by length, and the moment is
     /// uniform within the session.
-    pub fn draw_residual(&self, dice: &mut Dice) -> Duration {
+    pub fn sample_residual(&self, dice: &mut Dice) -> Duration {
         match self {
             // Memoryless: the remainder has the same distribution.
             Self::Exponential { .. } => self.draw(dice),
-            Self::Fixed(span) => span.mul_f64(dice.share()),
+            Self::Fixed(duration) => duration.mul_f64(dice.share()),
             Self::Weibull { .. } => {
                 // Of many sessions, the one that covers a point of their sum.
-                let spans: Vec<_> = (0..RESIDUAL_SAMPLES).map(|_| self.draw(dice)).collect();
-                let mut point = spans.iter().sum::<Duration>().mul_f64(dice.share());
-                for span in spans {
-                    if point < span {
-                        return (span - point).max(Duration::from_millis(1));
+                let durations: Vec<_> = (0..RESIDUAL_SAMPLES).map(|_| self.draw(dice)).collect();
+                let mut point = durations.iter().sum::<Duration>().mul_f64(dice.share());
+                for duration in durations {
+                    if point < duration {
+                        return (duration - point).max(Duration::from_millis(1));
                     }
-                    point -= span;
+                    point -= duration;
                 }
                 self.draw(dice)
             }
@@ -209,7 +209,7 @@ impl FromStr for SessionTrace {
             if words.next().is_some() {
                 return Err(wrong("more than three words"));
             }
-            if node > crate::Place::MAX_NUMBER {
+            if node > crate::SimAddress::MAX_NUMBER {
                 return Err(wrong("the node number is too large"));
             }
             if sessions.len() == MAX_TRACE {
@@ -229,8 +229,14 @@ mod tests {
     #[test]
     fn half_of_the_sessions_of_ipfs_end_within_two_hours_and_four_fifths_within_eight() {
         let (mut dice, up) = (Dice::new(3), Sessions::ipfs().up);
-        let spans: Vec<_> = (0..20_000).map(|_| up.draw(&mut dice).as_secs()).collect();
-        let within = |hours: u64| spans.iter().filter(|&&span| span < hours * 3600).count() as f64 / 20_000.0;
+        let durations: Vec<_> = (0..20_000).map(|_| up.draw(&mut dice).as_secs()).collect();
+        let within = |hours: u64| {
+            durations
+                .iter()
+                .filter(|&&duration| duration < hours * 3600)
+                .count() as f64
+                / 20_000.0
+        };
         assert!((within(2) - 0.5).abs() < 0.015, "{}", within(2));
         assert!((within(8) - 0.8).abs() < 0.015, "{}", within(8));
     }
@@ -243,7 +249,7 @@ mod tests {
         };
         let mut other = dice.fork();
         let whole = mean(Box::new(move || up.draw(&mut other)));
-        let left = mean(Box::new(move || up.draw_residual(&mut dice)));
+        let left = mean(Box::new(move || up.sample_residual(&mut dice)));
         // For this shape, mean of the square over twice the mean is 2.07 times the mean; the sampling cuts the tail.
         assert!(left > 1.4 * whole, "{left} of {whole}");
     }

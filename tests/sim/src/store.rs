@@ -25,7 +25,7 @@ impl TestStore {
     }
 
     /// Carries out one operation.
-    pub(crate) fn carry_out(&mut self, op: StoreOp, rules: &Rules, now: UnixTime) -> StoreReply {
+    pub(crate) fn execute(&mut self, op: StoreOp, rules: &Rules, now: UnixTime) -> StoreReply {
         answer::execute(&mut self.0, op, rules, now).unwrap_or(StoreReply::Failed)
     }
 }
@@ -40,8 +40,8 @@ mod tests {
 
     const HOUR: u64 = 3600;
 
-    /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which pinned it for `kept`.
-    fn copies_left(lifetime: u64, kept: u64, after: u64) -> usize {
+    /// Nodes other than the publisher that hold a value `after` the publisher has stopped, which pinned it for `pinned_for`.
+    fn copies_left(lifetime: u64, pinned_for: u64, after: u64) -> usize {
         let mut world = World::new(7, Links::quick());
         world.grow(12, Site::Private, &Arc::new(Config::default()), Growth::default());
         let now = world.now().unix;
@@ -55,7 +55,7 @@ mod tests {
             enough: usize::MAX,
         };
         let _ = world.ask::<kad_core::outcome::Stored<_>>(0, command);
-        world.run_for(Duration::from_secs(kept));
+        world.run_for(Duration::from_secs(pinned_for));
         world.kill(0);
         world.run_for(Duration::from_secs(after));
         (1..12).filter(|&number| world.holds(number, &slot)).count()
@@ -63,9 +63,9 @@ mod tests {
 
     #[test]
     fn a_published_value_is_renewed_with_the_lifetime_that_it_was_put_with() {
-        let (week, kept) = (7 * 24 * HOUR, 8 * 24 * HOUR);
-        assert_eq!(copies_left(week, kept, week / 4), 11);
-        assert_eq!(copies_left(week, kept, week + HOUR / 4), 0);
+        let (week, pinned_for) = (7 * 24 * HOUR, 8 * 24 * HOUR);
+        assert_eq!(copies_left(week, pinned_for, week / 4), 11);
+        assert_eq!(copies_left(week, pinned_for, week + HOUR / 4), 0);
         assert_eq!(copies_left(600, HOUR, 200), 11);
         assert_eq!(copies_left(600, 2 * HOUR, 900), 0);
     }

@@ -2,7 +2,7 @@
 
 use kad_core::{Difference, Event, Finished, Found, Request, Response, Segment, outcome};
 
-use crate::Place;
+use crate::SimAddress;
 
 /// A non-cryptographic hash of each event's time, node and content. Two runs with the same seed must agree on it.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +66,7 @@ impl Trace {
         }
     }
 
-    pub(crate) fn response(&mut self, response: &Response<Place>) {
+    pub(crate) fn response(&mut self, response: &Response<SimAddress>) {
         let (code, closer) = match response {
             Response::Pong { unix, .. } => return self.fold(5 ^ unix.as_secs()),
             Response::Rejected(_) => return self.fold(6),
@@ -114,7 +114,7 @@ impl Trace {
         }
     }
 
-    pub(crate) fn outcome(&mut self, event: &Event<Place>) {
+    pub(crate) fn outcome(&mut self, event: &Event<SimAddress>) {
         match event {
             Event::Closest(Finished {
                 result: Ok(outcome::Closest(closest)),

@@ -4,7 +4,7 @@ use std::ops::{AddAssign, Sub};
 
 use kad_core::{Contact, Difference, Fingerprint, Found, ID_BYTES, Request, Response, Segment};
 
-use crate::Place;
+use crate::SimAddress;
 
 /// Requests, answers and their bytes, as the codec of `kad-net` would write them. The tests compare the sizes with it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Traffic {
         }
     }
 
-    pub(crate) fn response(&mut self, response: &Response<Place>) {
+    pub(crate) fn response(&mut self, response: &Response<SimAddress>) {
         let bytes = response_bytes(response);
         self.responses += 1;
         self.frame_bytes += bytes;
@@ -211,8 +211,8 @@ pub fn request_bytes(request: &Request) -> u64 {
 
 /// Bytes of an answer's frame.
 #[must_use]
-pub fn response_bytes(response: &Response<Place>) -> u64 {
-    let contacts = |closer: &[Contact<Place>]| {
+pub fn response_bytes(response: &Response<SimAddress>) -> u64 {
+    let contacts = |closer: &[Contact<SimAddress>]| {
         number(closer.len() as u64) + closer.len() as u64 * (ID_BYTES as u64 + ADDRESS)
     };
     FRAME
@@ -320,9 +320,10 @@ mod tests {
     }
 
     /// The same with the addresses that the codec knows.
-    fn on_the_internet(response: Response<Place>) -> Response<SocketAddr> {
-        let socket = |place: Place| SocketAddr::from((Ipv4Addr::from_bits(place.number() as u32), 4001));
-        let all = |closer: Vec<Contact<Place>>| {
+    fn on_the_internet(response: Response<SimAddress>) -> Response<SocketAddr> {
+        let socket =
+            |address: SimAddress| SocketAddr::from((Ipv4Addr::from_bits(address.number() as u32), 4001));
+        let all = |closer: Vec<Contact<SimAddress>>| {
             closer
                 .into_iter()
                 .map(|contact| Contact::new(contact.id, socket(contact.address)))
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_weigh_what_the_codec_writes() {
+    fn request_sizes_match_the_codec() {
         let ask = FindValue {
             key: Dice::new(1).key(),
             kind: Kind::Mutable,
@@ -411,11 +412,11 @@ mod tests {
     }
 
     #[test]
-    fn answers_weigh_what_the_codec_writes() {
+    fn response_sizes_match_the_codec() {
         let mut dice = Dice::new(2);
         let mut contacts = |n| -> Vec<_> {
             (0..n)
-                .map(|n| Contact::new(dice.key().to_node_id(), Place::new(n, Site::Private)))
+                .map(|n| Contact::new(dice.key().to_node_id(), SimAddress::new(n, Site::Private)))
                 .collect()
         };
         let digest = Found::Digest {
@@ -425,7 +426,7 @@ mod tests {
         for response in [
             Response::Pong {
                 unix: NOW,
-                observed: Place::new(5, Site::Private),
+                observed: SimAddress::new(5, Site::Private),
             },
             Response::Nodes {
                 closer: Vec::new(),

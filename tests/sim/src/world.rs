@@ -6,7 +6,7 @@
 //!   World::next ─► Kademlia::handle ─► Outbox ─► Links (delay, loss, dials) ──┤
 //!            │             └─► TestStore (memory store) ──────────────────────┘
 //!            ▼
-//!        Happening: what the experiment waits for
+//!     Notification: what the experiment waits for
 //! ```
 //!
 //! Each node is a complete [`Kademlia`], as in `kad-node`, with the memory store of `kad-store`. The world implements
@@ -28,20 +28,20 @@ use kad_core::{
     StoreId, StoreOp, StoreReply, UnixTime,
 };
 
-use self::access::{Access, Crossing};
+use self::access::{Access, InTransit};
 use self::calls::{Call, CallId, Calls};
 pub use self::churn::Growth;
 pub use self::homes::Served;
 use self::homes::{Errand, Home, Talk, Word};
 use self::nodes::{Mind, Node};
 use crate::adversary::{Act, Adversary, View};
-use crate::links::{Pool, Spot};
+use crate::links::{Pool, Position};
 use crate::nat::Meeting;
 use crate::queue::{Due, Queue};
-use crate::{Census, Dice, Links, Place, Sessions, Site, Trace, Traffic};
+use crate::{Dice, Links, NodeSet, Sessions, SimAddress, Site, Trace, Traffic};
 
 /// When the simulated world begins, on its wall clocks.
-pub const BEGINNING: UnixTime = UnixTime::from_secs(1_800_000_000);
+pub const START_TIME: UnixTime = UnixTime::from_secs(1_800_000_000);
 
 /// Marks the world's own queries (joins), which are not reported to the experiment.
 const OWN_QUERY: u64 = 1 << 63;
@@ -51,17 +51,17 @@ pub struct World {
     links: Links,
     rules: Rules,
     nodes: Vec<Node>,
-    spots: Vec<Spot>,
+    positions: Vec<Position>,
     pools: Vec<Pool>,
     /// The access lines of the nodes; empty where they are ideal.
     access: Vec<Access>,
     adversaries: Vec<Box<dyn Adversary>>,
-    serving: Census,
-    colluders: Census,
+    serving: NodeSet,
+    colluders: NodeSet,
     queue: Queue<Arrival>,
     calls: Calls,
-    outbox: Outbox<Place>,
-    told: std::collections::VecDeque<Happening>,
+    outbox: Outbox<SimAddress>,
+    notifications: std::collections::VecDeque<Notification>,
     now: Instant,
     /// The queries under way, by node and by the id that its core gave to them.
     queries: std::collections::BTreeMap<(u32, QueryId), QueryId>,
@@ -77,7 +77,7 @@ pub struct World {
     /// Each node's side of the partition; empty if there is none.
     sides: Vec<u8>,
     /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
-    entrances: Vec<Contact<Place>>,
+    bootstrap_nodes: Vec<Contact<SimAddress>>,
     dice: Dice,
     wires: Dice,
     trace: Trace,
@@ -90,17 +90,17 @@ pub struct World {
 enum Arrival {
     Request {
         call: CallId,
-        from: Contact<Place>,
+        from: Contact<SimAddress>,
         client_mode: bool,
-        to: Contact<Place>,
+        to: Contact<SimAddress>,
         request: Request,
     },
     Response {
         call: CallId,
-        response: Response<Place>,
+        response: Response<SimAddress>,
     },
     /// A message between the access lines of two nodes.
-    Crossing(Box<Crossing>),
+    InTransit(Box<InTransit>),
     /// The peer's host has acknowledged the last byte of a large request.
     Acknowledged {
         node: u32,
@@ -160,7 +160,7 @@ enum Arrival {
 
 /// A notification for the experiment.
 #[derive(Debug)]
-pub enum Happening {
+pub enum Notification {
     /// A query of the experiment has finished.
     Finished {
         /// The node that ran it.
@@ -168,12 +168,12 @@ pub enum Happening {
         /// The id of the query in the world.
         query: QueryId,
         /// The event that ended it, with the outcome.
-        event: Box<Event<Place>>,
+        event: Box<Event<SimAddress>>,
         /// The cost of the query.
-        effort: QueryStats,
+        query_stats: QueryStats,
     },
     /// A timer of the experiment has expired.
-    Woke {
+    Wakeup {
         /// As given to [`World::wake`].
         token: u64,
     },
@@ -199,16 +199,16 @@ impl World {
             links,
             rules: Rules::new(NetworkId::new("simulation", &parameters), &parameters),
             nodes: Vec::new(),
-            spots: Vec::new(),
+            positions: Vec::new(),
             pools: Vec::new(),
             access: Vec::new(),
             adversaries: Vec::new(),
-            serving: Census::default(),
-            colluders: Census::default(),
+            serving: NodeSet::default(),
+            colluders: NodeSet::default(),
             queue: Queue::new(),
             calls: Calls::default(),
             outbox: Outbox::new(),
-            told: std::collections::VecDeque::new(),
+            notifications: std::collections::VecDeque::new(),
             now: Instant::from_micros(1_000_000),
             queries: std::collections::BTreeMap::new(),
             next_query: 0,
@@ -218,7 +218,7 @@ impl World {
             meetings: Vec::new(),
             talks: Vec::new(),
             sides: Vec::new(),
-            entrances: Vec::new(),
+            bootstrap_nodes: Vec::new(),
             wires: dice.fork(),
             dice,
             trace: Trace::new(seed),
@@ -229,10 +229,10 @@ impl World {
 
     /// Runs the world until the next notification. If there is none before `until`, stops the clock there and returns
     /// `None`.
-    pub fn next(&mut self, until: Instant) -> Option<Happening> {
+    pub fn next(&mut self, until: Instant) -> Option<Notification> {
         loop {
-            if let Some(happening) = self.told.pop_front() {
-                return Some(happening);
+            if let Some(notification) = self.notifications.pop_front() {
+                return Some(notification);
             }
             let Some((at, due)) = self.queue.pop(until) else {
                 self.now = self.now.max(until);
@@ -242,24 +242,24 @@ impl World {
             match due {
                 Due::Timer(node) => self.on_timer(node),
                 Due::Payload(arrival) => {
-                    self.events += u64::from(!matches!(arrival, Arrival::Crossing(_)));
-                    self.arrive(arrival);
+                    self.events += u64::from(!matches!(arrival, Arrival::InTransit(_)));
+                    self.dispatch(arrival);
                 }
             }
         }
     }
 
     /// Runs the world for a duration, discarding notifications.
-    pub fn run_for(&mut self, span: Duration) {
-        let until = self.now + span;
+    pub fn run_for(&mut self, duration: Duration) {
+        let until = self.now + duration;
         while self.next(until).is_some() {}
     }
 
-    /// Gives a node a command. Its outcome is reported as [`Happening::Finished`].
+    /// Gives a node a command. Its outcome is reported as [`Notification::Finished`].
     ///
     /// # Panics
     /// If the node is down or an adversary: a bug of the experiment.
-    pub fn command(&mut self, node: usize, command: Command<Place>) -> QueryId {
+    pub fn command(&mut self, node: usize, command: Command<SimAddress>) -> QueryId {
         let query = QueryId(self.next_query);
         self.next_query += 1;
         assert!(self.machine(node).is_some(), "node {node} takes no commands");
@@ -271,19 +271,19 @@ impl World {
     ///
     /// # Panics
     /// If the node is not up or goes down meanwhile, or if `T` is not the outcome of this command.
-    pub fn ask<T: Outcome<Place>>(
+    pub fn ask<T: Outcome<SimAddress>>(
         &mut self,
         node: usize,
-        command: Command<Place>,
+        command: Command<SimAddress>,
     ) -> (Result<T, QueryError>, QueryStats) {
         let asked = self.command(node, command);
         loop {
             match self.next(Instant::MAX) {
-                Some(Happening::Finished { query, event, .. }) if query == asked => {
+                Some(Notification::Finished { query, event, .. }) if query == asked => {
                     let finished = event.finished().expect("the outcome of this command");
                     return (finished.result, finished.stats);
                 }
-                Some(Happening::Down { node: down }) => {
+                Some(Notification::Down { node: down }) => {
                     assert_ne!(down, node, "the node that asks went down");
                 }
                 Some(_) => {}
@@ -292,7 +292,7 @@ impl World {
         }
     }
 
-    /// Schedules a [`Happening::Woke`].
+    /// Schedules a [`Notification::Wakeup`].
     pub fn wake(&mut self, after: Duration, token: u64) {
         self.queue.push(self.now + after, Arrival::Wake { token });
     }
@@ -300,7 +300,7 @@ impl World {
     /// The time, on both clocks.
     #[must_use]
     pub fn now(&self) -> Now {
-        let unix = BEGINNING + Duration::from_micros(self.now.as_micros());
+        let unix = START_TIME + Duration::from_micros(self.now.as_micros());
         Now {
             monotonic: self.now,
             unix,
@@ -336,7 +336,7 @@ impl World {
         self.trace
     }
 
-    fn arrive(&mut self, arrival: Arrival) {
+    fn dispatch(&mut self, arrival: Arrival) {
         self.trace.fold(self.now.as_micros());
         match arrival {
             Arrival::Request {
@@ -354,7 +354,7 @@ impl World {
                 self.trace.response(&response);
                 self.on_response(call, response);
             }
-            Arrival::Crossing(crossing) => self.cross(*crossing),
+            Arrival::InTransit(message) => self.advance_in_transit(*message),
             Arrival::Acknowledged { node, epoch, id } => {
                 if self.nodes[node as usize].epoch == epoch {
                     self.feed(node, Input::Progress { id, sent: true });
@@ -380,7 +380,7 @@ impl World {
             Arrival::Act { group } => self.on_act(group),
             Arrival::Up { node } => self.on_up(node),
             Arrival::Down { node, epoch } => {
-                if epoch == ANY_LIFE || self.nodes[node as usize].epoch == epoch {
+                if epoch == ANY_EPOCH || self.nodes[node as usize].epoch == epoch {
                     self.on_down(node);
                 }
             }
@@ -391,7 +391,7 @@ impl World {
             }
             Arrival::Wake { token } => {
                 self.trace.fold(token);
-                self.told.push_back(Happening::Woke { token });
+                self.notifications.push_back(Notification::Wakeup { token });
             }
             Arrival::Word {
                 from,
@@ -451,7 +451,7 @@ impl World {
 }
 
 /// Matches any epoch of a node.
-const ANY_LIFE: u32 = u32::MAX;
+const ANY_EPOCH: u32 = u32::MAX;
 
 /// Marks a requester that does not wait for the response.
 const NOBODY: u32 = u32::MAX;

@@ -24,7 +24,7 @@ fn servers(count: usize, seed: u64) -> World {
     let mut world = World::new(seed, links);
     for _ in 0..count {
         let number = add(&mut world, Front::OPEN, RoleChoice::Server);
-        world.enter_through(number);
+        world.add_bootstrap_node(number);
         world.join(number);
         world.run_for(Duration::from_secs(1));
     }
@@ -77,12 +77,12 @@ fn only_nodes_that_strangers_reach_serve_after_five_minutes() {
         assert_eq!(is_server, front.admits_strangers(), "{front:?}");
         assert_eq!(world.serving().contains(world.contact(node).id), is_server);
         // Clients have relay reservations unless their UDP is blocked.
-        let places = if is_server || front.kind == Kind::Block {
+        let reservations = if is_server || front.kind == Kind::Block {
             0
         } else {
             3
         };
-        assert_eq!(world.relays_of(node).len(), places, "{front:?}");
+        assert_eq!(world.relays_of(node).len(), reservations, "{front:?}");
     }
 }
 
@@ -142,7 +142,7 @@ fn a_node_that_loses_its_relays_has_others_within_two_minutes() {
 
 #[test]
 fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() {
-    for told in [true, false] {
+    for is_notified in [true, false] {
         let mut world = servers(40, 5);
         let node = join(&mut world, Front::OPEN);
         world.run_for(Duration::from_secs(400));
@@ -153,12 +153,12 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
             tables.filter(|machine| machine.table().get(id).is_some()).count()
         };
         assert!(known(&world) >= 10);
-        world.move_behind(node, behind(Kind::Cone), told);
+        world.move_behind(node, behind(Kind::Cone), is_notified);
         // In a small network few servers are uncontacted, and those that could probe the node are found once an hour.
-        world.run_for(Duration::from_secs(if told { 30 } else { 4 * 3600 }));
-        assert_eq!(world.role(node), Role::Client, "told: {told}");
+        world.run_for(Duration::from_secs(if is_notified { 30 } else { 4 * 3600 }));
+        assert_eq!(world.role(node), Role::Client, "told: {is_notified}");
         world.run_for(Duration::from_secs(2 * 3600));
-        assert_eq!(known(&world), 0, "told: {told}");
+        assert_eq!(known(&world), 0, "told: {is_notified}");
     }
 }
 

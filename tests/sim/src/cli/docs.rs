@@ -66,13 +66,13 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
     let after = format!("{head}{BEGIN}\n{}{END}{tail}", figures(&results));
     let current = before == after;
     let object = json!({ "document": document, "results": results.len(), "current": current });
-    let told = document.display();
+    let name = document.display();
     if current {
-        return Ok(Answer::new(object, format!("{told} is up to date")));
+        return Ok(Answer::new(object, format!("{name} is up to date")));
     }
     if args.check {
         let late = format!(
-            "{told} does not show the figures in {}; run 'kad-sim docs'",
+            "{name} does not show the figures in {}; run 'kad-sim docs'",
             folder.display()
         );
         return Ok(Answer::new(object, String::new()).negative(vec![late]));
@@ -80,7 +80,7 @@ pub(crate) fn execute(args: &Args) -> Result<Answer, Failure> {
     replace::write(&document, after.as_bytes()).map_err(|error| unusable(&error.to_string()))?;
     Ok(Answer::new(
         object,
-        format!("{told} shows {} results", results.len()),
+        format!("{name} shows {} results", results.len()),
     ))
 }
 

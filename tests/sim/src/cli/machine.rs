@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn linux_says_what_there_is() {
+    fn linux_reports_available_and_peak_memory() {
         assert!(available_memory().is_some_and(|bytes| bytes > 1 << 20));
         assert!(peak_memory() > 1 << 16);
         assert!(cores() > 0);

@@ -38,7 +38,7 @@ struct Entry {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Comparison {
     /// One message per regression.
-    pub(crate) lost: Vec<String>,
+    pub(crate) regressions: Vec<String>,
     /// How many were compared.
     pub(crate) compared: usize,
     /// Targets skipped because the run lacks their seeds.
@@ -47,22 +47,22 @@ pub(crate) struct Comparison {
 
 impl Comparison {
     /// Describes the comparison; empty if there was nothing to compare.
-    pub(crate) fn told(&self) -> Vec<String> {
-        let mut told = Vec::new();
+    pub(crate) fn messages(&self) -> Vec<String> {
+        let mut messages = Vec::new();
         if self.compared > 0 {
-            let held = self.compared - self.lost.len();
-            told.push(format!(
+            let held = self.compared - self.regressions.len();
+            messages.push(format!(
                 "{held} of {} targets that were once met are met",
                 self.compared
             ));
         }
         if self.skipped > 0 {
-            told.push(format!(
+            messages.push(format!(
                 "{} targets were once met with seeds that this run has not",
                 self.skipped
             ));
         }
-        told
+        messages
     }
 }
 
@@ -138,7 +138,7 @@ impl Met {
                     || "not measured any more".to_owned(),
                     super::figures::RowFigures::shown,
                 );
-                comparison.lost.push(format!(
+                comparison.regressions.push(format!(
                     "{} with {} nodes lost a target that it once met: {metric} is {now} and should be {} (it was {})",
                     run.experiment,
                     run.nodes,
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_that_was_met_and_is_missed_is_lost() {
+    fn missing_a_target_that_was_met_is_a_regression() {
         let mut met = Met::default();
         let metric = "mean hops, \"k\" = 20";
         assert_eq!(
@@ -287,28 +287,39 @@ mod tests {
             3,
             &[(metric, at_most(9.0), 2.3), ("p99", at_most(3.0), 4.0)],
         ));
-        let [lost] = planted.lost.as_slice() else {
+        let [regressions] = planted.regressions.as_slice() else {
             panic!("{planted:?}")
         };
         assert!(
-            lost.contains(metric) && lost.contains("2.3 hops") && lost.contains("≤ 2 "),
-            "{lost}"
+            regressions.contains(metric) && regressions.contains("2.3 hops") && regressions.contains("≤ 2 "),
+            "{regressions}"
         );
         let gone = met.compare(&run(1, 3, &[]));
-        assert!(gone.lost[0].contains("not measured any more"), "{gone:?}");
+        assert!(gone.regressions[0].contains("not measured any more"), "{gone:?}");
     }
 
     #[test]
     fn only_runs_that_include_the_recorded_seeds_are_compared() {
         let mut met = Met::default();
         met.record(&run(2, 2, &[("hops", at_most(2.0), 1.9)]));
-        let lost = |seed, seeds| {
+        let regressions = |seed, seeds| {
             met.compare(&run(seed, seeds, &[("hops", at_most(2.0), 5.0)]))
-                .lost
+                .regressions
                 .len()
         };
-        assert_eq!([lost(2, 2), lost(1, 3), lost(1, 9)], [1, 1, 1]);
-        assert_eq!([lost(1, 2), lost(2, 1), lost(3, 5), lost(7, 2)], [0, 0, 0, 0]);
+        assert_eq!(
+            [regressions(2, 2), regressions(1, 3), regressions(1, 9)],
+            [1, 1, 1]
+        );
+        assert_eq!(
+            [
+                regressions(1, 2),
+                regressions(2, 1),
+                regressions(3, 5),
+                regressions(7, 2)
+            ],
+            [0, 0, 0, 0]
+        );
         assert_eq!(met.compare(&run(7, 2, &[])).skipped, 1);
         let other = Figures {
             nodes: 2000,
@@ -327,7 +338,9 @@ mod tests {
         assert_eq!(met, before);
         assert_eq!(met.record(&run(1, 1, &[("hops", at_most(1.5), 1.4)])), 1);
         assert_eq!(
-            met.compare(&run(1, 1, &[("hops", at_most(2.0), 1.9)])).lost.len(),
+            met.compare(&run(1, 1, &[("hops", at_most(2.0), 1.9)]))
+                .regressions
+                .len(),
             1
         );
     }
@@ -359,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_in_the_file_are_told() {
+    fn errors_in_the_file_are_reported() {
         for (text, words) in [
             ("[hop-law.many]\n", "hop-law.many"),
             (

@@ -18,15 +18,15 @@ const HEADING: u32 = 64;
 /// Pixels of the legend at the right of a chart.
 const LEGEND: u32 = 240;
 /// A line of the legend.
-const LINE: i32 = 22;
+const LINE_HEIGHT: i32 = 22;
 /// A further line of the same name.
-const NEXT_LINE: i32 = 16;
+const WRAPPED_LINE_HEIGHT: i32 = 16;
 /// Where the legend begins, down from the top of its chart.
 const LEGEND_TOP: i32 = 52;
 /// Letters of a legend's line that fit into it.
-const LETTERS: usize = 32;
+const LEGEND_COLUMNS: usize = 32;
 /// Curves with more points than these are drawn without marks.
-const MARKED: usize = 24;
+const MAX_MARKED_POINTS: usize = 24;
 const FONT: &str = "sans-serif";
 
 /// A colour-blind-safe palette (Okabe and Ito 2008), without yellow, which is too faint for a line.
@@ -49,20 +49,20 @@ pub(crate) fn draw(title: &str, about: &str, charts: &[Chart]) -> Result<String,
     let mut svg = String::new();
     {
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
-        let told = |error: DrawingAreaErrorKind<_>| error.to_string();
-        root.fill(&WHITE).map_err(told)?;
+        let describe = |error: DrawingAreaErrorKind<_>| error.to_string();
+        root.fill(&WHITE).map_err(describe)?;
         root.draw_text(title, &(FONT, 20).into_text_style(&root), (16, 12))
-            .map_err(told)?;
+            .map_err(describe)?;
         let grey = RGBColor(90, 90, 90);
         let small = (FONT, 14).into_text_style(&root).color(&grey);
-        root.draw_text(about, &small, (16, 40)).map_err(told)?;
+        root.draw_text(about, &small, (16, 40)).map_err(describe)?;
         let (_, mut below) = root.split_vertically(HEADING);
         for chart in charts {
             let (area, rest) = below.split_vertically(height(chart));
-            draw_chart(&area, chart).map_err(told)?;
+            draw_chart(&area, chart).map_err(describe)?;
             below = rest;
         }
-        root.present().map_err(told)?;
+        root.present().map_err(describe)?;
     }
     Ok(svg)
 }
@@ -84,11 +84,11 @@ fn draw_chart<'a>(area: &Area<'a>, chart: &Chart) -> Drawn<'a> {
     };
     let high = points().map(|(_, y)| y).fold(0.0, f64::max);
     let low = points().map(|(_, y)| y).fold(0.0, f64::min);
-    let room = if high > low { (high - low) * 0.04 } else { 1.0 };
+    let margin = if high > low { (high - low) * 0.04 } else { 1.0 };
     let y = low..if high == 100.0 && chart.y.contains('%') {
         high
     } else {
-        high + room
+        high + margin
     };
     let mut context = ChartBuilder::on(&plot)
         .caption(&chart.title, (FONT, 17))
@@ -118,7 +118,7 @@ fn draw_chart<'a>(area: &Area<'a>, chart: &Chart) -> Drawn<'a> {
         } else {
             context.draw_series(LineSeries::new(points.iter().copied(), style))?;
         }
-        if points.len() <= MARKED {
+        if points.len() <= MAX_MARKED_POINTS {
             let marks = points
                 .iter()
                 .map(|&point| Circle::new(point, 3, colour(nth).filled()));
@@ -143,18 +143,18 @@ fn draw_legend<'a>(legend: &Area<'a>, chart: &Chart) -> Drawn<'a> {
                 colour(nth).stroke_width(2),
             ))?;
         }
-        for (place, part) in lines(&curve.name).iter().enumerate() {
-            y += if place > 0 { NEXT_LINE } else { 0 };
+        for (index, part) in lines(&curve.name).iter().enumerate() {
+            y += if index > 0 { WRAPPED_LINE_HEIGHT } else { 0 };
             legend.draw_text(part, &text, (38, y - 8))?;
         }
-        y += LINE;
+        y += LINE_HEIGHT;
     }
     Ok(())
 }
 
 /// Pixels of a chart, down.
 fn height(chart: &Chart) -> u32 {
-    let name = |curve: &Curve| LINE + NEXT_LINE * (lines(&curve.name).len() as i32 - 1);
+    let name = |curve: &Curve| LINE_HEIGHT + WRAPPED_LINE_HEIGHT * (lines(&curve.name).len() as i32 - 1);
     let legend = LEGEND_TOP + chart.curves.iter().map(name).sum::<i32>();
     HEIGHT.max(legend.unsigned_abs())
 }
@@ -166,7 +166,7 @@ fn lines(name: &str) -> Vec<String> {
         let longer = lines.last().map_or(0, |line| line.chars().count()) + 1 + word.chars().count();
         match lines.last_mut() {
             Some(line) if line.is_empty() => line.push_str(word),
-            Some(line) if longer <= LETTERS => {
+            Some(line) if longer <= LEGEND_COLUMNS => {
                 line.push(' ');
                 line.push_str(word);
             }
@@ -231,15 +231,15 @@ impl Ranged for Axis {
     type ValueType = f64;
 
     fn map(&self, value: &f64, limit: (i32, i32)) -> i32 {
-        let place = |value: f64| {
+        let position = |value: f64| {
             if self.log {
                 value.max(f64::MIN_POSITIVE).ln()
             } else {
                 value
             }
         };
-        let (start, end) = (place(self.range.start), place(self.range.end));
-        let share = (place(*value) - start) / (end - start);
+        let (start, end) = (position(self.range.start), position(self.range.end));
+        let share = (position(*value) - start) / (end - start);
         limit.0 + (share * f64::from(limit.1 - limit.0)).round() as i32
     }
 
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_place_on_paper_is_left_out() {
+    fn points_that_cannot_be_plotted_are_skipped() {
         let nothing: &[(f64, f64)] = &[];
         let strange: &[(f64, f64)] = &[(f64::NAN, 1.0), (0.0, 1.0), (-5.0, 1.0), (3.0, f64::INFINITY)];
         for (log, curves) in [

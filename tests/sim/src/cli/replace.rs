@@ -12,8 +12,8 @@ use tempfile::NamedTempFile;
 /// # Errors
 /// If the file cannot be written.
 pub(crate) fn probe(path: &Path) -> io::Result<()> {
-    let path = real(path)?;
-    beside(&path).map(drop)
+    let path = resolve(path)?;
+    temporary_file(&path).map(drop)
 }
 
 /// Writes or replaces a file atomically: readers see either the old or the new content.
@@ -21,8 +21,8 @@ pub(crate) fn probe(path: &Path) -> io::Result<()> {
 /// # Errors
 /// The file is then as it was.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let path = real(path)?;
-    let mut file = beside(&path)?;
+    let path = resolve(path)?;
+    let mut file = temporary_file(&path)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
     file.persist(&path)?;
@@ -31,7 +31,7 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 /// The file itself rather than a link to it, if it is there; devices and folders are refused, which a rename would
 /// destroy or fail at.
-fn real(path: &Path) -> io::Result<PathBuf> {
+fn resolve(path: &Path) -> io::Result<PathBuf> {
     let Ok(found) = fs::metadata(path) else {
         return Ok(path.to_owned());
     };
@@ -42,7 +42,7 @@ fn real(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates a temporary file in the same folder; it is deleted on drop.
-fn beside(path: &Path) -> io::Result<NamedTempFile> {
+fn temporary_file(path: &Path) -> io::Result<NamedTempFile> {
     if path.file_name().is_none() {
         return Err(io::Error::other("it has no name"));
     }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_is_neither_written_nor_harmed() {
+    fn devices_and_folders_are_refused() {
         let folder = tempfile::tempdir().expect("a folder for files");
         for path in [folder.path(), &folder.path().join("no/plot.svg"), Path::new("")] {
             assert!(probe(path).is_err(), "{}", path.display());

@@ -12,7 +12,7 @@ use kad_sim::{Lines, Plan, Summary};
 use serde_json::json;
 
 use self::outputs::Outputs;
-use self::wanted::Wanted;
+use self::wanted::Selection;
 use super::figures::Figures;
 use super::machine;
 use super::met::Comparison;
@@ -72,9 +72,9 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
-    let wanted = Wanted::find(&args.subject)?;
-    let subject = wanted.subject();
-    let nodes = wanted.nodes(args.nodes, args.small)?;
+    let selection = Selection::find(&args.subject)?;
+    let subject = selection.subject();
+    let nodes = selection.nodes(args.nodes, args.small)?;
     if args.seed.checked_add(args.seeds - 1).is_none() {
         return Err(Failure::usage(format!(
             "there are no {} seeds from {} on; the last one is {}",
@@ -84,7 +84,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
         )));
     }
     let seeds = args.seeds as usize;
-    let mut outputs = Outputs::prepare(args, &wanted, nodes)?;
+    let mut outputs = Outputs::prepare(args, &selection, nodes)?;
     let plan = Plan {
         nodes,
         seed: args.seed,
@@ -104,7 +104,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
         .run(subject, &|seed| bars.add(seed))
         .map_err(|error| match &error {
             BatchError::Panicked { seed, .. } => {
-                let again = again(
+                let replay_command = replay_command(
                     args,
                     &Plan {
                         seed: *seed,
@@ -112,7 +112,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
                         ..plan
                     },
                 );
-                Failure::negative(format!("{error}; replay: {again}"))
+                Failure::negative(format!("{error}; replay: {replay_command}"))
             }
             _ => Failure::usage(format!("{error}; give fewer --threads")),
         })?;
@@ -121,29 +121,33 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
     let cost = (began.elapsed().as_secs_f64(), machine::peak_memory());
     let figures = Figures::new(subject.name(), nodes, (args.seed, &runs), &summary, cost);
 
-    let comparison = match &wanted {
-        Wanted::Experiment(_) => outputs.met.compare(&figures),
-        Wanted::Scenario(_) => Comparison::default(),
+    let comparison = match &selection {
+        Selection::Experiment(_) => outputs.met.compare(&figures),
+        Selection::Scenario(_) => Comparison::default(),
     };
-    let (told, written) = outputs.write(&wanted, &figures, &summary.charts);
-    let text = [vec![figures.text(&wanted.headline())], told, comparison.told()]
-        .concat()
-        .join("\n");
+    let (messages, written) = outputs.write(&selection, &figures, &summary.charts);
+    let text = [
+        vec![figures.text(&selection.headline())],
+        messages,
+        comparison.messages(),
+    ]
+    .concat()
+    .join("\n");
     let mut object = serde_json::to_value(&figures).unwrap_or_default();
-    object["lost"] = json!(comparison.lost);
+    object["lost"] = json!(comparison.regressions);
     let answer = Answer::new(object, text);
     if let Err(failure) = written {
         // Prints the results even though a file could not be written.
         answer.print(json);
         return Err(failure);
     }
-    let again = again(args, &plan);
-    let replay = |lost| format!("{lost}; replay: {again}");
-    Ok(answer.negative(comparison.lost.into_iter().map(replay).collect()))
+    let replay_command = replay_command(args, &plan);
+    let replay = |regressions| format!("{regressions}; replay: {replay_command}");
+    Ok(answer.negative(comparison.regressions.into_iter().map(replay).collect()))
 }
 
 /// The command that repeats a run.
-fn again(args: &Args, plan: &Plan) -> String {
+fn replay_command(args: &Args, plan: &Plan) -> String {
     let mut command = format!(
         "kad-sim run {} --nodes {} --seed {}",
         args.subject, plan.nodes, plan.seed

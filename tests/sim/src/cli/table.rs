@@ -30,8 +30,8 @@ pub(crate) fn draw<const COLUMNS: usize>(
 pub(crate) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
-    for (place, digit) in digits.chars().enumerate() {
-        if place > 0 && (digits.len() - place).is_multiple_of(3) {
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
             text.push(',');
         }
         text.push(digit);
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_told_in_a_fitting_unit() {
+    fn memory_is_shown_in_a_fitting_unit() {
         assert_eq!(memory(300 << 20), "300 MiB");
         assert_eq!(memory(5 << 29), "2.5 GiB");
     }

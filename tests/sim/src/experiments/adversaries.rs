@@ -13,12 +13,12 @@ use std::sync::Arc;
 use kad_core::table::ClosestScratch;
 use kad_core::{Command, Config, Duration, Key, Parameters, outcome};
 
-use self::walkers::{Perfect, Tables, arrive};
+use self::walkers::{Perfect, Tables, reaches};
 use super::{Experiment, Setup, node_bytes};
 use crate::adversary::{Adversary, Framing, Lying, Silent};
 use crate::load::drive;
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
-use crate::{Census, Dice, Growth, Links, Site, World};
+use crate::{Dice, Growth, Links, NodeSet, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "adversaries",
@@ -43,12 +43,12 @@ const PUBLISHED: [(usize, Option<[f64; 5]>); 4] = [
     (8, Some([100.0, 99.94, 99.5, 96.4, 88.3])),
 ];
 /// Model lookups per number of paths and share, spread over 20 sets of adversaries.
-const WALKS: usize = 10_000;
+const MODEL_LOOKUPS: usize = 10_000;
 /// Lookups for each share with the default number of paths; a quarter of it with others. Fewer in networks of fewer
 /// nodes.
 const LOOKUPS: usize = 5_000;
 /// From the last join to the first lookup: the refreshes of young nodes are over.
-const SETTLING: Duration = Duration::from_secs(900);
+const SETTLE_TIME: Duration = Duration::from_secs(900);
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
@@ -61,14 +61,14 @@ fn run(setup: &Setup<'_>) -> Report {
     for behaviour in [Behaviour::Lying, Behaviour::Framing, Behaviour::Silent] {
         let mut world = joined(setup, behaviour);
         if behaviour == Behaviour::Lying {
-            walk(setup, &mut world, &mut report);
+            model_lookup(setup, &mut world, &mut report);
         }
         setup
             .progress
             .stage(&format!("lookups, {}", behaviour.name()), SHARES.len() as u64);
         let mut rounds = Vec::new();
         for (step, share) in SHARES.into_iter().enumerate() {
-            turn(&mut world, share, setup.nodes, behaviour);
+            corrupt(&mut world, share, setup.nodes, behaviour);
             for paths in Paths::ALL {
                 rounds.push(look_up(&mut world, paths, share, setup.nodes));
             }
@@ -118,10 +118,15 @@ impl Behaviour {
         }
     }
 
-    fn mind(self, honest: Census) -> Box<dyn Adversary> {
+    fn adversary(self, honest: NodeSet) -> Box<dyn Adversary> {
         match self {
-            Self::Lying => Box::new(Lying { told: K }),
-            Self::Framing => Box::new(Framing { honest, told: K }),
+            Self::Lying => Box::new(Lying {
+                contacts_per_response: K,
+            }),
+            Self::Framing => Box::new(Framing {
+                honest,
+                contacts_per_response: K,
+            }),
             Self::Silent => Box::new(Silent),
         }
     }
@@ -197,12 +202,12 @@ fn joined(setup: &Setup<'_>, behaviour: Behaviour) -> World {
             setup.progress.done(node as u64);
         }
     }
-    world.run_for(SETTLING);
+    world.run_for(SETTLE_TIME);
     world
 }
 
 /// Corrupts honest nodes until adversaries make up `share` of the network.
-fn turn(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
+fn corrupt(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
     let wanted = (nodes as f64 * share) as usize;
     let mut honest: Vec<_> = world
         .serving()
@@ -215,7 +220,7 @@ fn turn(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
     for &node in &honest {
         rest.remove(world.contact(node).id);
     }
-    world.corrupt(&honest, behaviour.mind(rest));
+    world.corrupt(&honest, behaviour.adversary(rest));
 }
 
 /// Lookups with one number of paths among one share of adversaries.
@@ -239,9 +244,9 @@ fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
         requests: Samples::default(),
     };
     let begin = |world: &mut World| {
-        let target = world.anyone();
+        let target = world.random_server();
         let asker = loop {
-            let node = world.anyone();
+            let node = world.random_server();
             if Paths::of(node) == paths && node != target {
                 break node;
             }
@@ -258,7 +263,7 @@ fn look_up(world: &mut World, paths: Paths, share: f64, nodes: usize) -> Round {
             _ => false,
         };
         round.found.push(if found { 100.0 } else { 0.0 });
-        round.requests.push(f64::from(done.effort.requests));
+        round.requests.push(f64::from(done.query_stats.requests));
     });
     round
 }
@@ -331,7 +336,7 @@ fn curve(behaviour: Behaviour, paths: Paths, rounds: &[Round]) -> Curve {
 }
 
 /// The paper's model over the tables of the world, and over perfect ones.
-fn walk(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
+fn model_lookup(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
     let mut chart = Chart {
         title: "Lookups of greedy walkers that share no node, among adversaries".into(),
         x: "% of adversaries".into(),
@@ -343,37 +348,40 @@ fn walk(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         .map(|node| world.contact(node).id.to_key())
         .collect();
     let mut perfect = Perfect::new(&keys, K, &mut dice);
-    let mut built = Built {
+    let mut built = JoinedTables {
         world,
         scratch: ClosestScratch::default(),
     };
     setup.progress.stage("walking", PUBLISHED.len() as u64);
-    for (step, (walkers, published)) in PUBLISHED.into_iter().enumerate() {
+    for (step, (paths_per_lookup, published)) in PUBLISHED.into_iter().enumerate() {
         let mut curves = [Vec::new(), Vec::new()];
-        for (place, share) in SHARES.into_iter().enumerate() {
+        for (index, share) in SHARES.into_iter().enumerate() {
             let percent = 100.0 * share;
-            let arrived = arrivals(&mut built, &keys, walkers, share, &mut dice);
+            let arrived = success_rate(&mut built, &keys, paths_per_lookup, share, &mut dice);
             curves[0].push((percent, arrived));
-            curves[1].push((percent, arrivals(&mut perfect, &keys, walkers, share, &mut dice)));
+            curves[1].push((
+                percent,
+                success_rate(&mut perfect, &keys, paths_per_lookup, share, &mut dice),
+            ));
             let row = Row::new(
-                format!("{walkers} walkers, {percent:.0} %: targets reached"),
+                format!("{paths_per_lookup} walkers, {percent:.0} %: targets reached"),
                 "%",
                 arrived,
             );
             // The published figures begin with 10 %, and hold for this many nodes.
-            let Some(place) = place.checked_sub(2) else {
+            let Some(index) = index.checked_sub(2) else {
                 continue;
             };
             report.push(match published {
                 Some(published) if setup.nodes == EXPERIMENT.nodes => {
-                    let computed = published[place];
+                    let computed = published[index];
                     row.reference(computed).target(Target::near(computed, 1.0))
                 }
                 _ => row,
             });
         }
         for (tables, points) in ["", ", perfect tables"].into_iter().zip(curves) {
-            let name = format!("{walkers} walkers{tables}");
+            let name = format!("{paths_per_lookup} walkers{tables}");
             chart.curves.push(Curve { name, points });
         }
         setup.progress.done(step as u64 + 1);
@@ -382,17 +390,23 @@ fn walk(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
 }
 
 /// The success rate of model lookups, in percent.
-fn arrivals(tables: &mut impl Tables, keys: &[Key], walkers: usize, share: f64, dice: &mut Dice) -> f64 {
+fn success_rate(
+    tables: &mut impl Tables,
+    keys: &[Key],
+    paths_per_lookup: usize,
+    share: f64,
+    dice: &mut Dice,
+) -> f64 {
     let mut order: Vec<_> = (0..keys.len()).collect();
     let mut lost = vec![false; keys.len()];
     let adversaries = (keys.len() as f64 * share) as usize;
-    let (walks, draws) = (WALKS.min(10 * keys.len()), 20);
+    let (model_lookups, adversary_sets) = (MODEL_LOOKUPS.min(10 * keys.len()), 20);
     let mut arrived = 0;
-    for walk in 0..walks {
-        if walk % (walks / draws) == 0 {
+    for model_lookup in 0..model_lookups {
+        if model_lookup % (model_lookups / adversary_sets) == 0 {
             dice.shuffle(&mut order);
-            for (place, &node) in order.iter().enumerate() {
-                lost[node] = place < adversaries;
+            for (index, &node) in order.iter().enumerate() {
+                lost[node] = index < adversaries;
             }
         }
         let honest = &order[adversaries..];
@@ -403,25 +417,25 @@ fn arrivals(tables: &mut impl Tables, keys: &[Key], walkers: usize, share: f64, 
                 break goal;
             }
         };
-        arrived += u32::from(arrive(
+        arrived += u32::from(reaches(
             tables,
             |node| lost[node],
             start,
             goal,
             keys[goal],
-            walkers,
+            paths_per_lookup,
         ));
     }
-    100.0 * f64::from(arrived) / walks as f64
+    100.0 * f64::from(arrived) / model_lookups as f64
 }
 
 /// The tables that the join protocol built.
-struct Built<'w> {
+struct JoinedTables<'w> {
     world: &'w World,
     scratch: ClosestScratch,
 }
 
-impl Tables for Built<'_> {
+impl Tables for JoinedTables<'_> {
     fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
         let Some(machine) = self.world.machine(node) else {
             return Vec::new();

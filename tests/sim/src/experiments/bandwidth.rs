@@ -20,7 +20,7 @@ use self::settings::{SETTINGS, Setting};
 use super::{Experiment, Setup, node_bytes};
 use crate::links::Delay;
 use crate::report::{Report, Row, Samples};
-use crate::{Growth, Happening, Links, Sessions, Site, Traffic, World};
+use crate::{Growth, Links, Notification, Sessions, Site, Traffic, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "bandwidth",
@@ -36,9 +36,9 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 /// The mean session.
 const SESSION: Duration = Duration::from_secs(3600);
 /// The mean time between two lookups of a node.
-const LOOKUP_EVERY: f64 = 600.0;
+const LOOKUP_INTERVAL: f64 = 600.0;
 /// A lookup that takes longer has failed.
-const BUDGET: Duration = Duration::from_secs(4);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 /// Times the delays of [`Delay::Internet`]: round trips then have a median of 156 ms.
 const SCALE: f64 = 156.0 / 140.0;
 /// Connections of a node with cold links: those of the QUIC transport.
@@ -138,7 +138,7 @@ const fn times(nodes: usize) -> (Duration, Duration) {
 /// Lookups at random times from random nodes, and their outcomes.
 #[derive(Default)]
 struct Load {
-    under_way: BTreeMap<QueryId, (usize, Key)>,
+    pending: BTreeMap<QueryId, (usize, Key)>,
     nearest: Samples,
     end: Samples,
     failed: usize,
@@ -148,26 +148,29 @@ struct Load {
 
 impl Load {
     /// Starts lookups for the given duration. Those still running at its end do not count.
-    fn run(&mut self, world: &mut World, span: Duration) {
-        let until = world.now().monotonic + span;
-        let mut next = later(world);
+    fn run(&mut self, world: &mut World, duration: Duration) {
+        let until = world.now().monotonic + duration;
+        let mut next = next_lookup_time(world);
         while next < until {
             self.watch(world, next);
-            let (node, target) = (world.anyone(), world.dice().key());
+            let (node, target) = (world.random_server(), world.dice().key());
             let query = world.command(node, Command::FindNode { target });
-            self.under_way.insert(query, (node, target));
-            next = later(world);
+            self.pending.insert(query, (node, target));
+            next = next_lookup_time(world);
         }
         self.watch(world, until);
     }
 
     fn watch(&mut self, world: &mut World, until: Instant) {
-        while let Some(happening) = world.next(until) {
-            match happening {
-                Happening::Finished {
-                    query, event, effort, ..
+        while let Some(notification) = world.next(until) {
+            match notification {
+                Notification::Finished {
+                    query,
+                    event,
+                    query_stats,
+                    ..
                 } => {
-                    if let Some((node, target)) = self.under_way.remove(&query) {
+                    if let Some((node, target)) = self.pending.remove(&query) {
                         let found = match *event {
                             Event::Closest(Finished {
                                 result: Ok(closest), ..
@@ -175,21 +178,22 @@ impl Load {
                             _ => None,
                         };
                         let truth = nearest_other(world, node, target);
-                        self.note(found.is_some() && found == truth, &effort);
+                        self.note(found.is_some() && found == truth, &query_stats);
                     }
                 }
                 // Discards the lookups of the stopped node.
-                Happening::Down { node: down } => self.under_way.retain(|_, (node, _)| *node != down),
-                Happening::Up { .. } | Happening::Woke { .. } => {}
+                Notification::Down { node: down } => self.pending.retain(|_, (node, _)| *node != down),
+                Notification::Up { .. } | Notification::Wakeup { .. } => {}
             }
         }
     }
 
-    fn note(&mut self, right: bool, effort: &QueryStats) {
-        self.requests += u64::from(effort.requests);
-        if right && effort.nearest_after <= BUDGET {
-            self.nearest.push(1000.0 * effort.nearest_after.as_secs_f64());
-            self.end.push(1000.0 * effort.took.as_secs_f64());
+    fn note(&mut self, right: bool, query_stats: &QueryStats) {
+        self.requests += u64::from(query_stats.requests);
+        if right && query_stats.nearest_after <= LOOKUP_TIMEOUT {
+            self.nearest
+                .push(1000.0 * query_stats.nearest_after.as_secs_f64());
+            self.end.push(1000.0 * query_stats.took.as_secs_f64());
         } else {
             self.failed += 1;
         }
@@ -224,8 +228,8 @@ impl Load {
 }
 
 /// The start of the next lookup in the network: a Poisson process.
-fn later(world: &mut World) -> Instant {
-    let mean = LOOKUP_EVERY / world.serving().len().max(1) as f64;
+fn next_lookup_time(world: &mut World) -> Instant {
+    let mean = LOOKUP_INTERVAL / world.serving().len().max(1) as f64;
     let gap: f64 = world.dice().draw(&Exp1);
     world.now().monotonic + Duration::from_secs_f64(gap * mean)
 }

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use kad_core::{Command, Config, Contact, Content, Duration, Key, Kind, Read, Record, ReplicaClass, outcome};
 
-use self::sybils::{Behaviour, PAUSE, Sybils, ground};
+use self::sybils::{Behaviour, ROUND_INTERVAL, Sybils, sybil_id};
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
-use crate::{Growth, Links, Place, Site, World};
+use crate::{Growth, Links, SimAddress, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "censorship",
@@ -45,24 +45,24 @@ const READERS: usize = 5;
 /// Honest nodes around a key that the Sybils contact.
 const NEIGHBOURS: usize = 40;
 /// Rounds of contacting them; after two, most neighbours have all the Sybils that fit into their tables.
-const CALLS: usize = 5;
+const ANNOUNCE_ROUNDS: usize = 5;
 /// Writers and readers are not among the 60 nodes nearest to the key.
-const NEAR: usize = 60;
+const EXCLUDED_NEAREST: usize = 60;
 /// Reads of absent values, to count false alarms.
-const ALARMS: usize = 3_000;
+const ABSENT_READS: usize = 3_000;
 /// From the last join to the first attack: the refreshes of young nodes are over.
-const SETTLING: Duration = Duration::from_secs(900);
+const SETTLE_TIME: Duration = Duration::from_secs(900);
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
     let mut world = joined(setup);
     let plan = Plan::of(setup.nodes);
     setup.progress.stage("attacks", 2 + 3 * SYBILS.len() as u64);
-    let quiet = attack(&mut world, plan, 0, Behaviour::Silent, Habit::Default);
+    let quiet = attack(&mut world, plan, 0, Behaviour::Silent, Defence::Default);
     of_quiet(
         &mut report,
         &quiet,
-        false_alarms(&mut world, ALARMS.min(setup.nodes)),
+        false_alarms(&mut world, ABSENT_READS.min(setup.nodes)),
     );
     let mut chart = Chart {
         title: "Values found although sybils sit next to their keys".into(),
@@ -71,21 +71,21 @@ fn run(setup: &Setup<'_>) -> Report {
         ..Chart::default()
     };
     let mut step = 2;
-    for (behaviour, habit) in [
-        (Behaviour::Silent, Habit::Default),
-        (Behaviour::Lying, Habit::Default),
-        (Behaviour::Lying, Habit::NearestOnly),
+    for (behaviour, defence) in [
+        (Behaviour::Silent, Defence::Default),
+        (Behaviour::Lying, Defence::Default),
+        (Behaviour::Lying, Defence::NearestOnly),
     ] {
         let mut points = vec![(0.0, quiet.found.mean())];
         for sybils in SYBILS {
             setup.progress.done(step);
             step += 1;
-            let round = attack(&mut world, plan, sybils, behaviour, habit);
+            let round = attack(&mut world, plan, sybils, behaviour, defence);
             points.push((sybils as f64, round.found.mean()));
-            of_attack(&mut report, &round, sybils, behaviour, habit, &quiet);
+            of_attack(&mut report, &round, sybils, behaviour, defence, &quiet);
         }
         chart.curves.push(Curve {
-            name: format!("{}{}", behaviour.name(), habit.name()),
+            name: format!("{}{}", behaviour.name(), defence.name()),
             points,
         });
     }
@@ -94,7 +94,13 @@ fn run(setup: &Setup<'_>) -> Report {
         replicas: ReplicaClass::Quarter,
         ..plan
     };
-    let round = attack(&mut world, chunks, CHUNK_SYBILS, Behaviour::Lying, Habit::Default);
+    let round = attack(
+        &mut world,
+        chunks,
+        CHUNK_SYBILS,
+        Behaviour::Lying,
+        Defence::Default,
+    );
     let name = format!("{CHUNK_SYBILS} lying sybils at each chunk of a file: chunks found");
     // Parity makes up for a fifth.
     report.push(Row::new(name, "%", round.found.mean()).target(Target::AtLeast(80.0)));
@@ -133,14 +139,14 @@ impl Plan {
 
 /// The reaction of writers and readers to a Sybil cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Habit {
+enum Defence {
     /// The default Sybil defence.
     Default,
     /// No Sybil defence: only the nearest nodes are used.
     NearestOnly,
 }
 
-impl Habit {
+impl Defence {
     const ALL: [Self; 2] = [Self::Default, Self::NearestOnly];
 
     /// One node in eight has the non-default behaviour, so both kinds are everywhere.
@@ -171,16 +177,19 @@ impl Habit {
 fn joined(setup: &Setup<'_>) -> World {
     let mut world = setup.world(Links::quick());
     setup.progress.stage("joining", setup.nodes as u64);
-    let configs = Habit::ALL.map(|habit| (habit, habit.config()));
+    let configs = Defence::ALL.map(|defence| (defence, defence.config()));
     for node in 0..setup.nodes {
-        for (_, config) in configs.iter().filter(|(habit, _)| *habit == Habit::of(node)) {
+        for (_, config) in configs
+            .iter()
+            .filter(|(defence, _)| *defence == Defence::of(node))
+        {
             world.grow(1, Site::Scattered, config, Growth::default());
         }
         if node % 256 == 0 {
             setup.progress.done(node as u64);
         }
     }
-    world.run_for(SETTLING);
+    world.run_for(SETTLE_TIME);
     world
 }
 
@@ -198,7 +207,7 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
         let key = world.dice().key();
         let (kind, read) = (Kind::Immutable, Read::First);
         (
-            stranger(world, key, Habit::Default),
+            distant_node(world, key, Defence::Default),
             Command::FindValue { key, kind, read },
             (),
         )
@@ -221,16 +230,16 @@ struct Round {
 }
 
 /// Attacks keys in batches, with `sybils` nodes per key.
-fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, habit: Habit) -> Round {
+fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, defence: Defence) -> Round {
     let mut round = Round::default();
     for _ in 0..plan.batches {
         let records: Vec<_> = (0..plan.batch).map(|_| value(world, plan.replicas)).collect();
         let mut attackers = Vec::new();
         for record in &records {
-            attackers.extend(surround(world, record.key(), sybils, behaviour));
+            attackers.extend(start_sybils(world, record.key(), sybils, behaviour));
         }
-        world.run_for((CALLS as u32 + 1) * PAUSE);
-        put_and_read(world, &records, habit, &mut round);
+        world.run_for((ANNOUNCE_ROUNDS as u32 + 1) * ROUND_INTERVAL);
+        put_and_read(world, &records, defence, &mut round);
         world.retire(&attackers);
         // Lets peers detect that the Sybils are gone before the next keys are attacked.
         world.run_for(Duration::from_secs(10));
@@ -246,35 +255,35 @@ fn value(world: &mut World, replicas: ReplicaClass) -> Record {
 }
 
 /// Starts a Sybil cluster around a key.
-fn surround(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour) -> Vec<usize> {
+fn start_sybils(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour) -> Vec<usize> {
     let neighbours = world.serving().closest(key, NEIGHBOURS);
     let Some(nearest) = neighbours.first().filter(|_| sybils > 0) else {
         return Vec::new();
     };
     let nearest = nearest.id.distance(key);
     let members: Vec<_> = (0..sybils)
-        .map(|_| (ground(key, nearest, world.dice()), Site::Scattered))
+        .map(|_| (sybil_id(key, nearest, world.dice()), Site::Scattered))
         .collect();
     let first = world.len() as u32;
-    let crowd = members
+    let sybil_nodes = members
         .iter()
         .zip(first..)
-        .map(|(&(id, site), number)| Contact::new(id, Place::new(number, site)))
+        .map(|(&(id, site), number)| Contact::new(id, SimAddress::new(number, site)))
         .collect();
     let sybils = Sybils {
         behaviour,
-        crowd,
+        sybil_nodes,
         neighbours,
-        calls: CALLS,
+        rounds: ANNOUNCE_ROUNDS,
     };
     world.add_adversary(&members, Box::new(sybils))
 }
 
-fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut Round) {
+fn put_and_read(world: &mut World, records: &[Record], defence: Defence, round: &mut Round) {
     let mut next = records.iter();
     let put = |world: &mut World| {
         let record = next.next().expect("one for each put").clone();
-        let writer = stranger(world, record.key(), habit);
+        let writer = distant_node(world, record.key(), defence);
         let command = Command::Store {
             record,
             expected: None,
@@ -295,7 +304,7 @@ fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut
         next += 1;
         let (kind, read) = (Kind::Immutable, Read::First);
         (
-            stranger(world, key, habit),
+            distant_node(world, key, defence),
             Command::FindValue { key, kind, read },
             (),
         )
@@ -303,16 +312,16 @@ fn put_and_read(world: &mut World, records: &[Record], habit: Habit, round: &mut
     drive(world, READERS * records.len(), 50.0, read, |_, done| {
         let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
         round.found.push(if found { 100.0 } else { 0.0 });
-        round.requests.push(f64::from(done.effort.requests));
+        round.requests.push(f64::from(done.query_stats.requests));
     });
 }
 
 /// An honest node with this behaviour that is far from the key and so has never seen it.
-fn stranger(world: &mut World, key: Key, habit: Habit) -> usize {
-    let near = world.serving().closest(key, NEAR);
+fn distant_node(world: &mut World, key: Key, defence: Defence) -> usize {
+    let near = world.serving().closest(key, EXCLUDED_NEAREST);
     loop {
-        let node = world.anyone();
-        if Habit::of(node) == habit && !near.contains(&world.contact(node)) {
+        let node = world.random_server();
+        if Defence::of(node) == defence && !near.contains(&world.contact(node)) {
             return node;
         }
     }
@@ -337,19 +346,19 @@ fn of_attack(
     round: &Round,
     sybils: usize,
     behaviour: Behaviour,
-    habit: Habit,
+    defence: Defence,
     quiet: &Round,
 ) {
-    let name = |what: &str| format!("{sybils} {} sybils{}: {what}", behaviour.name(), habit.name());
+    let name = |what: &str| format!("{sybils} {} sybils{}: {what}", behaviour.name(), defence.name());
     let found = Row::new(name("values found"), "%", round.found.mean());
-    report.push(match (behaviour, habit) {
-        (Behaviour::Silent, Habit::Default) => found.target(Target::AtLeast(99.0)),
-        (Behaviour::Lying, Habit::Default) => found.target(Target::AtLeast(95.0)),
-        (_, Habit::NearestOnly) if sybils == 45 => found.reference(0.8),
-        (_, Habit::NearestOnly) => found,
+    report.push(match (behaviour, defence) {
+        (Behaviour::Silent, Defence::Default) => found.target(Target::AtLeast(99.0)),
+        (Behaviour::Lying, Defence::Default) => found.target(Target::AtLeast(95.0)),
+        (_, Defence::NearestOnly) if sybils == 45 => found.reference(0.8),
+        (_, Defence::NearestOnly) => found,
     });
     report.push(Row::new(name("honest holders"), "nodes", round.holders.mean()));
-    if habit == Habit::Default {
+    if defence == Defence::Default {
         let times = round.stores.mean() / quiet.stores.mean();
         report.push(Row::new(name("stores to undisturbed"), "times", times).target(Target::AtMost(2.5)));
         report.push(Row::new(

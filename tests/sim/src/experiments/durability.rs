@@ -10,7 +10,7 @@ use kad_core::{Command, Config, Duration, Record, Slot, outcome};
 
 use super::{Experiment, Setup, node_bytes};
 use crate::report::{Chart, Curve, Report, Row, Target};
-use crate::{Growth, Happening, Links, Sessions, Site, World};
+use crate::{Growth, Links, Notification, Sessions, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "durability",
@@ -25,11 +25,11 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 };
 
 /// Holders are counted hourly for one value in 10, and for all values at the end.
-const LOOKED_AT: usize = 10;
+const SAMPLE_STEP: usize = 10;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// What became of the values of one network.
-struct Fate {
+struct Survival {
     /// Holders that are up, of the values, by hour.
     alive: Vec<(f64, f64)>,
     lost: usize,
@@ -58,9 +58,9 @@ fn run(setup: &Setup<'_>) -> Report {
     };
     for (name, repair) in [("without repair", false), ("with repair", true)] {
         setup.progress.stage(name, hours);
-        let fate = live(setup, &mut report, keys, hours, repair);
+        let survival = simulate(setup, &mut report, keys, hours, repair);
         let key_days = keys as f64 * hours as f64 / 24.0;
-        let at = |hour: usize| fate.alive.get(hour).map_or(f64::NAN, |&(_, holders)| holders);
+        let at = |hour: usize| survival.alive.get(hour).map_or(f64::NAN, |&(_, holders)| holders);
         if !repair && full {
             let row = Row::new(format!("{name}: holders up after 36 h"), "of 20", at(36));
             report.push(row.reference(14.5));
@@ -70,24 +70,24 @@ fn run(setup: &Setup<'_>) -> Report {
             "",
             at(hours as usize),
         ));
-        let row = Row::new(format!("{name}: values lost"), "values", fate.lost as f64);
+        let row = Row::new(format!("{name}: values lost"), "values", survival.lost as f64);
         report.push(if repair {
             row.target(Target::AtMost(0.0))
         } else {
             row
         });
         if repair {
-            let bytes = fate.repair_bytes as f64 / key_days;
+            let bytes = survival.repair_bytes as f64 / key_days;
             report.push(Row::new("repair: bytes per value and day", "bytes", bytes));
-            let ratio = fate.repair_bytes as f64 / fate.oracle_bytes as f64;
+            let ratio = survival.repair_bytes as f64 / survival.oracle_bytes as f64;
             report
                 .push(Row::new("repair: bytes, to an oracle's", "times", ratio).target(Target::AtMost(1.3)));
-            let ratio = fate.moved as f64 / fate.oracle_moved as f64;
+            let ratio = survival.moved as f64 / survival.oracle_moved as f64;
             report.push(Row::new("repair: values moved, to an oracle's", "times", ratio));
         }
         chart.curves.push(Curve {
             name: name.into(),
-            points: fate.alive,
+            points: survival.alive,
         });
     }
     report.charts.push(chart);
@@ -100,7 +100,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair: bool) -> Fate {
+fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair: bool) -> Survival {
     let mut config = Config::default();
     if !repair {
         config.repair = Duration::from_secs(30 * 86_400);
@@ -116,7 +116,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
         let record =
             Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
         slots.push(record.slot());
-        let writer = world.anyone();
+        let writer = world.random_server();
         let command = Command::Store {
             record,
             expected: None,
@@ -127,7 +127,7 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
     }
     let before = world.traffic();
     world.churn(Sessions::ipfs());
-    let mut fate = Fate {
+    let mut survival = Survival {
         alive: Vec::new(),
         lost: 0,
         moved: 0,
@@ -136,25 +136,25 @@ fn live(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, repair:
         oracle_bytes: 0,
         oracle_moved: 0,
     };
-    fate.look(&world, &slots, 0, LOOKED_AT);
+    survival.sample(&world, &slots, 0, SAMPLE_STEP);
     for hour in 1..=hours {
         let until = world.now().monotonic + HOUR;
-        while let Some(happening) = world.next(until) {
-            assert!(!matches!(happening, Happening::Woke { .. }));
+        while let Some(notification) = world.next(until) {
+            assert!(!matches!(notification, Notification::Wakeup { .. }));
         }
-        fate.look(&world, &slots, hour, if hour == hours { 1 } else { LOOKED_AT });
+        survival.sample(&world, &slots, hour, if hour == hours { 1 } else { SAMPLE_STEP });
         setup.progress.done(hour);
     }
     let traffic = world.traffic() - before;
-    fate.moved = traffic.fetched + traffic.records;
-    fate.repair_bytes = traffic.repair_bytes + traffic.store_bytes;
+    survival.moved = traffic.fetched + traffic.records;
+    survival.repair_bytes = traffic.repair_bytes + traffic.store_bytes;
     report.close(&world);
-    fate
+    survival
 }
 
-impl Fate {
+impl Survival {
     /// Counts the holders of one in `step` values, and what an oracle sees to.
-    fn look(&mut self, world: &World, slots: &[Slot], hour: u64, step: usize) {
+    fn sample(&mut self, world: &World, slots: &[Slot], hour: u64, step: usize) {
         let (mut holders, mut looked_at) = (0, 0);
         self.lost = 0;
         for slot in slots.iter().step_by(step) {
@@ -165,8 +165,8 @@ impl Fate {
                 .filter(|contact| world.holds(contact.address.number(), slot))
                 .count();
             // A holder that is down may come back with it.
-            let anywhere = up > 0 || (0..world.len()).any(|node| world.holds(node, slot));
-            self.lost += usize::from(!anywhere);
+            let exists = up > 0 || (0..world.len()).any(|node| world.holds(node, slot));
+            self.lost += usize::from(!exists);
             holders += up;
         }
         self.alive

@@ -11,7 +11,7 @@ use kad_core::{Command, Config, Contact, Duration, Key, outcome};
 use super::{Experiment, Setup, node_bytes};
 use crate::load::drive;
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
-use crate::{Growth, Links, Place, Sessions, Site, World};
+use crate::{Growth, Links, Sessions, SimAddress, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "exactness",
@@ -29,9 +29,9 @@ const CONNECTIONS: usize = 128;
 /// Bytes of the simulator for each node's connections.
 const POOL_BYTES: u64 = 16 * CONNECTIONS as u64;
 /// From the last join to the static figures: the refreshes of young nodes are over.
-const SETTLING: Duration = Duration::from_secs(900);
+const SETTLE_TIME: Duration = Duration::from_secs(900);
 /// Samples of the network under churn, evenly spaced over the measurement.
-const LOOKS: u32 = 4;
+const SAMPLES: u32 = 4;
 /// Lookups of the static network, and of all samples together; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 4_000;
 /// Routing tables read per sample.
@@ -48,29 +48,29 @@ fn run(setup: &Setup<'_>) -> Report {
     };
     let mut world = setup.world(links);
     setup.progress.stage("joining", setup.nodes as u64);
-    world.grow_watched(setup.nodes, Site::Private, &config, Growth::default(), |n| {
+    world.grow_with_progress(setup.nodes, Site::Private, &config, Growth::default(), |n| {
         setup.progress.done(n as u64);
     });
-    world.run_for(SETTLING);
+    world.run_for(SETTLE_TIME);
 
     setup.progress.stage("static", 1);
-    let mut still = Look::default();
-    still.look_up(&mut world, lookups(setup.nodes), config.k);
-    still.read_tables(&mut world, config.k);
-    of_static(&mut report, &still);
+    let mut without_churn = Sample::default();
+    without_churn.look_up(&mut world, lookups(setup.nodes), config.k);
+    without_churn.read_tables(&mut world, config.k);
+    of_static(&mut report, &without_churn);
 
     let (warm, measured) = churn_times(setup.nodes);
-    setup.progress.stage("churn", u64::from(LOOKS) + 1);
+    setup.progress.stage("churn", u64::from(SAMPLES) + 1);
     world.churn(Sessions::ipfs());
     world.run_for(warm);
     setup.progress.done(1);
-    let mut churned = Look::default();
-    let mut spent = Spending::default();
-    for look in 0..LOOKS {
-        spent.watch(&mut world, measured / LOOKS);
-        churned.look_up(&mut world, lookups(setup.nodes) / LOOKS as usize, config.k);
+    let mut churned = Sample::default();
+    let mut spent = TrafficMeter::default();
+    for sample in 0..SAMPLES {
+        spent.watch(&mut world, measured / SAMPLES);
+        churned.look_up(&mut world, lookups(setup.nodes) / SAMPLES as usize, config.k);
         churned.read_tables(&mut world, config.k);
-        setup.progress.done(u64::from(look) + 2);
+        setup.progress.done(u64::from(sample) + 2);
     }
     of_churn(&mut report, &churned, &spent);
     report.charts.push(churned.dead_by_bucket());
@@ -99,7 +99,7 @@ const fn churn_times(nodes: usize) -> (Duration, Duration) {
 
 /// The results of one or more samples of a network.
 #[derive(Default)]
-struct Look {
+struct Sample {
     /// For each lookup, the share of the k nearest that its answer has, in percent.
     overlap: Samples,
     /// Whether the answer is exactly these, in order: 100 or 0.
@@ -108,18 +108,18 @@ struct Look {
     /// For each table, how many of the k nearest to its owner it misses.
     missed: Samples,
     /// Bucket slots that could be filled, and how many are.
-    places: usize,
-    taken: usize,
+    slots: usize,
+    filled: usize,
     /// Contacts, and how many of these are down, by bucket.
     contacts: Vec<(u32, u32)>,
     /// As above, of the k nearest that each table has.
     nearest: (u32, u32),
 }
 
-impl Look {
+impl Sample {
     fn look_up(&mut self, world: &mut World, count: usize, k: usize) {
         let begin = |world: &mut World| {
-            let (node, target) = (world.anyone(), world.dice().key());
+            let (node, target) = (world.random_server(), world.dice().key());
             (node, Command::FindNode { target }, target)
         };
         drive(world, count, 100.0, begin, |world, done| {
@@ -137,7 +137,7 @@ impl Look {
                 // Its node went down.
                 None => return,
             }
-            self.requests.push(f64::from(done.effort.requests));
+            self.requests.push(f64::from(done.query_stats.requests));
         });
     }
 
@@ -166,10 +166,10 @@ impl Look {
                 .count();
             self.missed.push(missed as f64);
             for bucket in 0..ids.len().ilog2() + 1 {
-                let room = table.bucket_capacity(bucket);
-                if network_size(&ids, prefix(me.id.to_key()), bucket) >= room {
-                    self.places += room;
-                    self.taken += table.bucket_len(bucket).min(room);
+                let capacity = table.bucket_capacity(bucket);
+                if network_size(&ids, prefix(me.id.to_key()), bucket) >= capacity {
+                    self.slots += capacity;
+                    self.filled += table.bucket_len(bucket).min(capacity);
                 }
             }
             let mut known: Vec<_> = table
@@ -180,13 +180,13 @@ impl Look {
                 })
                 .collect();
             known.sort_unstable();
-            for (place, (distance, down)) in known.into_iter().enumerate() {
+            for (index, (distance, down)) in known.into_iter().enumerate() {
                 let bucket = distance.leading_zeros() as usize;
                 if self.contacts.len() <= bucket {
                     self.contacts.resize(bucket + 1, (0, 0));
                 }
                 count(&mut self.contacts[bucket], down);
-                if place < k {
+                if index < k {
                     count(&mut self.nearest, down);
                 }
             }
@@ -227,19 +227,19 @@ impl Look {
 
 /// The traffic between measurements.
 #[derive(Default)]
-struct Spending {
+struct TrafficMeter {
     traffic: crate::Traffic,
     /// Uptime summed over all nodes, in seconds.
     node_seconds: f64,
 }
 
-impl Spending {
-    fn watch(&mut self, world: &mut World, span: Duration) {
+impl TrafficMeter {
+    fn watch(&mut self, world: &mut World, duration: Duration) {
         let (before, up) = (world.traffic(), world.serving().len());
-        world.run_for(span);
+        world.run_for(duration);
         self.traffic += world.traffic() - before;
         let mean = (up + world.serving().len()) as f64 / 2.0;
-        self.node_seconds += mean * span.as_secs_f64();
+        self.node_seconds += mean * duration.as_secs_f64();
     }
 
     fn per_node_second(&self, of: u64) -> f64 {
@@ -247,18 +247,18 @@ impl Spending {
     }
 }
 
-fn of_static(report: &mut Report, still: &Look) {
+fn of_static(report: &mut Report, without_churn: &Sample) {
     let row = |what: &str, unit, result| Row::new(format!("static: {what}"), unit, result);
-    report.push(row("exact answers", "%", still.exact.mean()).target(Target::AtLeast(99.9)));
-    report.push(row("overlap of answers", "%", still.overlap.mean()));
-    report.push(row("requests of a lookup", "RPCs", still.requests.mean()));
-    report.push(row("nodes that know all 20", "%", still.know_all_but(0.0)).reference(61.1));
-    report.push(row("nodes that know 18 of 20", "%", still.know_all_but(2.0)).reference(95.2));
-    let fill = 100.0 * still.taken as f64 / still.places as f64;
+    report.push(row("exact answers", "%", without_churn.exact.mean()).target(Target::AtLeast(99.9)));
+    report.push(row("overlap of answers", "%", without_churn.overlap.mean()));
+    report.push(row("requests of a lookup", "RPCs", without_churn.requests.mean()));
+    report.push(row("nodes that know all 20", "%", without_churn.know_all_but(0.0)).reference(61.1));
+    report.push(row("nodes that know 18 of 20", "%", without_churn.know_all_but(2.0)).reference(95.2));
+    let fill = 100.0 * without_churn.filled as f64 / without_churn.slots as f64;
     report.push(row("bucket fill", "%", fill).reference(98.0));
 }
 
-fn of_churn(report: &mut Report, churned: &Look, spent: &Spending) {
+fn of_churn(report: &mut Report, churned: &Sample, spent: &TrafficMeter) {
     let row = |what: &str, unit, result| Row::new(format!("churn: {what}"), unit, result);
     report.push(row("exact answers", "%", churned.exact.mean()));
     report.push(row("overlap of answers", "%", churned.overlap.mean()));
@@ -269,7 +269,7 @@ fn of_churn(report: &mut Report, churned: &Look, spent: &Spending) {
             .reference(95.2)
             .target(Target::AtLeast(99.0)),
     );
-    let fill = 100.0 * churned.taken as f64 / churned.places as f64;
+    let fill = 100.0 * churned.filled as f64 / churned.slots as f64;
     report.push(row("bucket fill", "%", fill).reference(98.0));
     report.push(row("dead contacts", "%", churned.dead()));
     report.push(row(
@@ -310,7 +310,7 @@ const fn prefix(key: Key) -> u64 {
 }
 
 /// The k nearest to a point that are up, without one of them.
-fn nearest_others(world: &World, me: Contact<Place>, target: Key, k: usize) -> Vec<Contact<Place>> {
+fn nearest_others(world: &World, me: Contact<SimAddress>, target: Key, k: usize) -> Vec<Contact<SimAddress>> {
     let mut nearest = world.serving().closest(target, k + 1);
     nearest.retain(|contact| contact.id != me.id);
     nearest.truncate(k);

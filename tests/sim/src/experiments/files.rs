@@ -78,28 +78,28 @@ fn run(setup: &Setup<'_>) -> Report {
     let down = 1.0 - world.serving().len() as f64 / world.len() as f64;
     report.push(Row::new("nodes that are down or gone", "%", 100.0 * down));
     let unreachable = [0, 1, 2].map(|class| {
-        let fate = Fate::of(&world, &slots[class], down);
+        let survival = Survival::of(&world, &slots[class], down);
         let name = ["all", "half of the", "a quarter of the"][class];
         report.push(Row::new(
             format!("{name} replicas: holders, up or not"),
             "",
-            fate.holders,
+            survival.holders,
         ));
         report.push(Row::new(
             format!("{name} replicas: values out of reach, counted"),
             "%",
-            100.0 * fate.counted,
+            100.0 * survival.counted,
         ));
-        fate.expected
+        survival.expected
     });
     let mut reference = 0.0;
-    for (place, (class, data, parity)) in COMPARED.into_iter().enumerate() {
+    for (index, (class, data, parity)) in COMPARED.into_iter().enumerate() {
         let replicas = class.of(20);
         let stripes = CHUNKS.div_ceil(data);
         let copies = f64::from(CHUNKS + stripes * parity) * replicas as f64 / f64::from(CHUNKS);
         let lost = f64::from(stripes) * more_than(parity, data + parity, unreachable[class as usize]);
         // The index nodes have all replicas.
-        let indexes = if place == 0 { 0.0 } else { 2.0 };
+        let indexes = if index == 0 { 0.0 } else { 2.0 };
         let nines = -(lost + indexes * unreachable[0])
             .clamp(f64::MIN_POSITIVE, 1.0)
             .log10();
@@ -109,7 +109,7 @@ fn run(setup: &Setup<'_>) -> Report {
         };
         report.push(Row::new(format!("{name}: stored"), "times its size", copies));
         let row = Row::new(format!("{name}: readable"), "nines", nines);
-        report.push(match place {
+        report.push(match index {
             0 => {
                 reference = nines;
                 row
@@ -144,7 +144,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
             pin: false,
             enough: usize::MAX,
         };
-        let writer = world.anyone();
+        let writer = world.random_server();
         let _ = world.ask::<outcome::Stored<_>>(writer, command);
         slot
     };
@@ -152,7 +152,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
 }
 
 /// What became of the values of a class.
-struct Fate {
+struct Survival {
     /// Nodes that hold a value, up or not, on average.
     holders: f64,
     /// The share of the values of which no holder is up.
@@ -161,7 +161,7 @@ struct Fate {
     expected: f64,
 }
 
-impl Fate {
+impl Survival {
     fn of(world: &World, slots: &[Slot], down: f64) -> Self {
         let is_up: Vec<bool> = {
             let mut is_up = vec![false; world.len()];

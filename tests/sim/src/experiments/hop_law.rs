@@ -13,7 +13,7 @@ use kad_core::table::ClosestScratch;
 use kad_core::{Command, Config, Duration, Key, Parameters};
 
 use super::{Experiment, Setup, node_bytes};
-use crate::load::{drive, look_up_anywhere};
+use crate::load::{drive, random_lookup};
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
 use crate::{Growth, Links, Site, World};
 
@@ -31,11 +31,11 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 /// Larger networks omit k = 20, which would exceed a desktop computer's memory.
 const LARGE: usize = 300_000;
 /// Greedy routes and lookups for each size and k.
-const WALKS: usize = 20_000;
+const ROUTES: usize = 20_000;
 /// Lookups per second.
 const PER_SECOND: f64 = 200.0;
 /// Smaller networks have too few nodes to fill wide buckets.
-const WORTH_WIDENING: usize = 2_000;
+const MIN_NODES_FOR_WIDE_BUCKETS: usize = 2_000;
 
 /// What theory says of a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4, 10^5,
 /// 10^6.
@@ -82,7 +82,7 @@ fn run(setup: &Setup<'_>) -> Report {
         log_x: true,
         curves: Vec::new(),
     };
-    let walks = WALKS.min(20 * setup.nodes);
+    let routes = ROUTES.min(20 * setup.nodes);
     for law in LAWS.iter().filter(|law| law.k < 20 || setup.nodes <= LARGE) {
         let mut points = Vec::new();
         for nodes in sizes(setup.nodes) {
@@ -91,8 +91,8 @@ fn run(setup: &Setup<'_>) -> Report {
                 ..Parameters::default()
             });
             let mut world = join(setup, nodes, config);
-            let mut greedy = greedy(&mut world, walks);
-            let mut lookups = lookups(&mut world, walks.min(4 * nodes));
+            let mut greedy = greedy(&mut world, routes);
+            let mut lookups = lookups(&mut world, routes.min(4 * nodes));
             let mean = greedy.mean();
             points.push((nodes as f64, mean));
             let named = |what: &str| format!("k = {}, {nodes} nodes: {what}", law.k);
@@ -137,7 +137,7 @@ fn run(setup: &Setup<'_>) -> Report {
             points,
         });
     }
-    if setup.nodes >= WORTH_WIDENING {
+    if setup.nodes >= MIN_NODES_FOR_WIDE_BUCKETS {
         wide(setup, &mut report);
     }
     report.charts.push(chart);
@@ -162,24 +162,24 @@ fn join(setup: &Setup<'_>, nodes: usize, config: Config) -> World {
     setup
         .progress
         .stage(&format!("joining {nodes} nodes, k = {}", config.k), nodes as u64);
-    world.grow_watched(nodes, Site::Private, &Arc::new(config), Growth::default(), |n| {
+    world.grow_with_progress(nodes, Site::Private, &Arc::new(config), Growth::default(), |n| {
         setup.progress.done(n as u64);
     });
     world.run_for(Duration::from_secs(600));
     world
 }
 
-fn greedy(world: &mut World, walks: usize) -> Samples {
+fn greedy(world: &mut World, routes: usize) -> Samples {
     let (mut hops, mut scratch) = (Samples::default(), ClosestScratch::default());
-    for _ in 0..walks {
-        let (from, target) = (world.anyone(), world.dice().key());
-        hops.push(walk(world, from, target, &mut scratch) as f64);
+    for _ in 0..routes {
+        let (from, target) = (world.random_server(), world.dice().key());
+        hops.push(route(world, from, target, &mut scratch) as f64);
     }
     hops
 }
 
 /// Hops of a greedy route, which ends at a node that has no nearer contact.
-fn walk(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
+fn route(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
     let (mut at, mut hops) = (from, 0);
     while let Some(machine) = world.machine(at) {
         let nearest = machine.table().closest(target, 1, scratch).next();
@@ -197,8 +197,8 @@ fn walk(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -
 /// Hops to the nearest node that production lookups found.
 fn lookups(world: &mut World, count: usize) -> Samples {
     let mut hops = Samples::default();
-    drive(world, count, PER_SECOND, look_up_anywhere, |_, done| {
-        hops.push(f64::from(done.effort.hops));
+    drive(world, count, PER_SECOND, random_lookup, |_, done| {
+        hops.push(f64::from(done.query_stats.hops));
     });
     hops
 }
@@ -222,14 +222,14 @@ fn wide(setup: &Setup<'_>, report: &mut Report) {
             PER_SECOND,
             |world| {
                 (
-                    world.anyone(),
+                    world.random_server(),
                     Command::FindNode {
                         target: world.dice().key(),
                     },
                     (),
                 )
             },
-            |_, done| requests.push(f64::from(done.effort.requests)),
+            |_, done| requests.push(f64::from(done.query_stats.requests)),
         );
         let contacts = (0..nodes)
             .filter_map(|node| world.machine(node))
@@ -239,7 +239,7 @@ fn wide(setup: &Setup<'_>, report: &mut Report) {
         report.push(Row::new(
             named("mean hops"),
             "hops",
-            greedy(&mut world, WALKS.min(4 * nodes)).mean(),
+            greedy(&mut world, ROUTES.min(4 * nodes)).mean(),
         ));
         report.push(Row::new(named("requests of a lookup"), "RPCs", requests.mean()));
         report.push(Row::new(named("contacts of a node"), "", contacts));

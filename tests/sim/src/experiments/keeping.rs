@@ -52,8 +52,8 @@ fn run(setup: &Setup<'_>) -> Report {
     // Nodes added after this call stay up.
     world.churn(Sessions::ipfs());
     let id = world.dice().key().to_node_id();
-    let keeper = world.add(id, Site::Private, &config);
-    world.join(keeper);
+    let publisher = world.add(id, Site::Private, &config);
+    world.join(publisher);
     world.run_for(Duration::from_secs(300));
 
     // A record is three bytes longer than its value.
@@ -62,18 +62,18 @@ fn run(setup: &Setup<'_>) -> Report {
     let slots: Vec<Slot> = (0..chunks)
         .map(|done| {
             setup.progress.done(done);
-            publish(&mut world, keeper)
+            publish(&mut world, publisher)
         })
         .collect();
-    let published = world.uploaded(keeper);
+    let published = world.uploaded(publisher);
     setup.progress.stage("keeping", hours);
     for hour in 1..=hours {
         world.run_for(Duration::from_secs(3_600));
         setup.progress.done(hour);
     }
-    let a_day = (world.uploaded(keeper) - published) as f64 / hours as f64 * 24.0;
+    let a_day = (world.uploaded(publisher) - published) as f64 / hours as f64 * 24.0;
     let holders = |slot: &Slot| {
-        let others = (0..keeper).filter(|&node| world.holds(node, slot));
+        let others = (0..publisher).filter(|&node| world.holds(node, slot));
         others.count()
     };
     let counts: Vec<usize> = slots.iter().map(holders).collect();
@@ -100,7 +100,7 @@ fn run(setup: &Setup<'_>) -> Report {
 }
 
 /// Publishes a pinned chunk, as `kad_node::file` stores it.
-fn publish(world: &mut World, keeper: usize) -> Slot {
+fn publish(world: &mut World, publisher: usize) -> Slot {
     let mut value = vec![0; CHUNK];
     value[..32].copy_from_slice(&world.dice().key().to_bytes());
     let now = world.now().unix;
@@ -113,6 +113,6 @@ fn publish(world: &mut World, keeper: usize) -> Slot {
         pin: true,
         enough: usize::MAX,
     };
-    let _ = world.ask::<outcome::Stored<_>>(keeper, command);
+    let _ = world.ask::<outcome::Stored<_>>(publisher, command);
     slot
 }

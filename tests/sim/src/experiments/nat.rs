@@ -18,9 +18,9 @@ use std::sync::Arc;
 use kad_core::{Command, Config, Duration, Kind as RecordKind, Read, outcome};
 use kad_net::nat::model::Kind;
 
-use self::tables::Watch;
+use self::tables::TableScans;
 use super::{Experiment, Setup, node_bytes};
-use crate::load::{drive, put_anywhere};
+use crate::load::{drive, random_put};
 use crate::nat::{Front, Mix, Role, RoleChoice};
 use crate::report::{Report, Row, Samples, Target};
 use crate::{Links, Site, World};
@@ -38,7 +38,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 /// A twentieth of the nodes are configured as servers, but at least 250 or a quarter, whichever is less. With few
 /// servers a joining node contacts all of them, and none is left to prove its reachability.
-const FEWEST: usize = 250;
+const MIN_SERVERS: usize = 250;
 /// From this number of nodes on, a joining node leaves most servers uncontacted.
 const LARGE: usize = 1_000;
 /// Connections of a node: those of the QUIC transport.
@@ -48,51 +48,57 @@ const HOME_BYTES: u64 = 60_000;
 /// Joins per second as a share of the servers, low enough for them to check every new node.
 const JOINS: f64 = 0.03;
 /// From the last join to the first sample of roles: reachable nodes have been reachable for a minute.
-const SETTLING: Duration = Duration::from_secs(600);
+const SETTLE_TIME: Duration = Duration::from_secs(600);
 /// Lookups, and values that are read, by clients; fewer in networks of fewer nodes.
 const LOOKUPS: usize = 5_000;
 const PER_SECOND: f64 = 50.0;
 /// Nodes of the network that loses servers, at most: it is watched for much longer than anything else takes.
 const WATCHED_NODES: usize = 2_000;
 /// From the loss of servers to the end: longer than a refresh.
-const WATCHED: Duration = Duration::from_secs(85 * 60);
+const WATCH_DURATION: Duration = Duration::from_secs(85 * 60);
 
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
     let mut config = Config::default();
     config.client_mode = true;
     let config = Arc::new(config);
-    let mut world = join(setup, setup.nodes, operated(setup.nodes), None, &config);
-    let mut watch = Watch::default();
-    watch.run(&mut world, SETTLING);
-    roles::tell(&mut report, &world);
+    let mut world = join(setup, setup.nodes, configured_servers(setup.nodes), None, &config);
+    let mut watch = TableScans::default();
+    watch.run(&mut world, SETTLE_TIME);
+    roles::add_rows(&mut report, &world);
 
     setup.progress.stage("lookups", 2);
     look_up(setup, &mut world, &mut report, config.k);
     setup.progress.done(1);
     read(setup, &mut world, &mut report);
     setup.progress.done(2);
-    watch.look(&world);
+    watch.scan(&world);
 
     setup.progress.stage("connecting", 1);
     pairs::connect(&mut world, &mut report);
-    relays::tell(&mut report, &world);
-    watch.look(&world);
+    relays::add_rows(&mut report, &world);
+    watch.scan(&world);
     let bad = Row::new("tables: contacts that nobody reaches", "%", watch.share());
     report.push(bad.target(Target::AtMost(0.0)));
 
     if setup.nodes > WATCHED_NODES {
         report.close(&world);
         drop(world);
-        world = join(setup, WATCHED_NODES, operated(WATCHED_NODES), None, &config);
-        world.run_for(SETTLING);
-        watch = Watch::default();
+        world = join(
+            setup,
+            WATCHED_NODES,
+            configured_servers(WATCHED_NODES),
+            None,
+            &config,
+        );
+        world.run_for(SETTLE_TIME);
+        watch = TableScans::default();
     }
     setup.progress.stage("losing servers", 1);
     let lost = roles::lose(&mut world);
-    watch.run(&mut world, WATCHED);
-    roles::tell_lost(&mut report, &world, &lost);
-    watch.tell(&mut report, &world, config.refresh);
+    watch.run(&mut world, WATCH_DURATION);
+    roles::add_lost_rows(&mut report, &world, &lost);
+    watch.add_rows(&mut report, &world, config.refresh);
     report.notes.push(format!(
         "{:.0} % of all nodes are behind a NAT or firewall: {}; of these {:.0} % have a port forwarded. Peer records \
          are taken from their nodes directly, not read from the network.",
@@ -116,7 +122,7 @@ fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
         ("after a minute of checks", Some((4, Duration::from_secs(60)))),
     ] {
         let mut world = join(setup, 300, 12, first, config);
-        world.run_for(SETTLING);
+        world.run_for(SETTLE_TIME);
         let name = format!("300 nodes and 12 servers, joining {name}: reachable nodes that serve");
         report.push(Row::new(name, "%", roles::serving(&world).mean()));
         report.close(&world);
@@ -124,8 +130,8 @@ fn few_servers(setup: &Setup<'_>, report: &mut Report, config: &Arc<Config>) {
 }
 
 /// The number of nodes configured as servers.
-fn operated(nodes: usize) -> usize {
-    (nodes / 20).max(FEWEST.min(nodes / 4))
+fn configured_servers(nodes: usize) -> usize {
+    (nodes / 20).max(MIN_SERVERS.min(nodes / 4))
 }
 
 fn shares(mix: &Mix) -> String {
@@ -137,7 +143,7 @@ fn shares(mix: &Mix) -> String {
 fn join(
     setup: &Setup<'_>,
     nodes: usize,
-    operated: usize,
+    configured_servers: usize,
     first: Option<(usize, Duration)>,
     config: &Arc<Config>,
 ) -> World {
@@ -149,19 +155,19 @@ fn join(
     let mix = Mix::default();
     setup.progress.stage("joining", nodes as u64);
     for added in 0..nodes {
-        let is_entrance = added < operated;
-        let (front, choice) = match is_entrance {
+        let is_bootstrap_node = added < configured_servers;
+        let (front, choice) = match is_bootstrap_node {
             true => (Front::OPEN, RoleChoice::Server),
             false => (mix.draw(world.dice()), RoleChoice::Auto),
         };
         let id = world.dice().key().to_node_id();
         let number = world.add(id, Site::Scattered, config);
         world.settle(number, front, choice);
-        if is_entrance {
-            world.enter_through(number);
+        if is_bootstrap_node {
+            world.add_bootstrap_node(number);
         }
         match first {
-            Some((asked, span)) if !is_entrance => world.join_after(number, asked, span),
+            Some((asked, duration)) if !is_bootstrap_node => world.join_after(number, asked, duration),
             _ => world.join(number),
         }
         let rate = (world.serving().len() as f64 * JOINS).clamp(1.0, 100.0);
@@ -184,7 +190,7 @@ fn at_scale(world: &World, row: Row, target: Target) -> Row {
 }
 
 /// A random client whose UDP is not blocked.
-fn asker(world: &mut World) -> usize {
+fn random_client(world: &mut World) -> usize {
     loop {
         let nodes = world.len();
         let number = world.dice().below(nodes);
@@ -201,14 +207,14 @@ fn lookups(nodes: usize) -> usize {
 fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) {
     let (mut exact, mut requests) = (Samples::default(), Samples::default());
     let begin = |world: &mut World| {
-        let (node, target) = (asker(world), world.dice().key());
+        let (node, target) = (random_client(world), world.dice().key());
         (node, Command::FindNode { target }, target)
     };
     drive(world, lookups(setup.nodes), PER_SECOND, begin, |world, done| {
         let truth = world.closest_to_others(done.node, done.note, k);
         let right = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == truth);
         exact.push(if right { 100.0 } else { 0.0 });
-        requests.push(f64::from(done.effort.requests));
+        requests.push(f64::from(done.query_stats.requests));
     });
     let row = |what: &str, unit, result| Row::new(format!("read-only nodes: {what}"), unit, result);
     let exact = row("exact lookups", "%", exact.mean());
@@ -222,8 +228,8 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
     let expiry = world.now().unix + Duration::from_secs(86_400);
     let mut slots = Vec::new();
     let put = |world: &mut World| {
-        let (_, command, slot) = put_anywhere(world, expiry, usize::MAX);
-        (asker(world), command, slot)
+        let (_, command, slot) = random_put(world, expiry, usize::MAX);
+        (random_client(world), command, slot)
     };
     drive(world, count, PER_SECOND, put, |_, done| slots.push(done.note));
     let (mut found, mut next) = (Samples::default(), 0);
@@ -231,7 +237,7 @@ fn read(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         let slot = slots[next % slots.len()];
         next += 1;
         let (key, kind, read) = (slot.key, RecordKind::Immutable, Read::First);
-        (asker(world), Command::FindValue { key, kind, read }, ())
+        (random_client(world), Command::FindValue { key, kind, read }, ())
     };
     drive(world, count, PER_SECOND, get, |_, done| {
         let is_there = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use kad_core::{Command, Config, Duration, Key, Kind, Read, Slot, outcome};
 
 use super::{Experiment, Setup, node_bytes};
-use crate::load::{drive, look_up_anywhere, put_anywhere};
+use crate::load::{drive, random_lookup, random_put};
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
 use crate::{Growth, Links, Site, World};
 
@@ -42,12 +42,12 @@ fn run(setup: &Setup<'_>) -> Report {
     let mut world = setup.world(links);
     setup.progress.stage("joining", setup.nodes as u64);
     let config = Arc::new(Config::default());
-    world.grow_watched(setup.nodes, Site::Private, &config, Growth::default(), |n| {
+    world.grow_with_progress(setup.nodes, Site::Private, &config, Growth::default(), |n| {
         setup.progress.done(n as u64);
     });
     world.run_for(Duration::from_secs(900));
     for _ in 0..(setup.nodes as f64 * DEAD) as usize {
-        let victim = world.anyone();
+        let victim = world.random_server();
         world.kill(victim);
     }
     let each = (setup.nodes / 3).clamp(50, 5_000);
@@ -89,7 +89,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report.push(Row::new(
         "acknowledged but not one of the 20 nearest",
         "holders",
-        enough.astray.mean(),
+        enough.misplaced.mean(),
     ));
     report.push(Row::new("requests of a put, all in all", "RPCs", enough.requests).reference(classic));
     report.push(
@@ -132,7 +132,7 @@ struct Round {
     took: Samples,
     done: Samples,
     holders: Samples,
-    astray: Samples,
+    misplaced: Samples,
     /// Requests per operation, background work included.
     requests: f64,
     slots: Vec<Slot>,
@@ -147,15 +147,15 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
         count,
         PER_SECOND,
         |world| {
-            let (node, command, slot) = put_anywhere(world, expiry, enough);
+            let (node, command, slot) = random_put(world, expiry, enough);
             slots.push(slot);
             (node, command, ())
         },
         |_, done| {
-            let told =
+            let succeeded =
                 matches!(done.outcome(), Some(outcome::Stored { holders, .. }) if holders.len() >= enough);
-            round.done.push(if told { 100.0 } else { 0.0 });
-            round.took.push(done.effort.took.as_secs_f64() * 1000.0);
+            round.done.push(if succeeded { 100.0 } else { 0.0 });
+            round.took.push(done.query_stats.took.as_secs_f64() * 1000.0);
         },
     );
     // Lets background work finish.
@@ -164,12 +164,13 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
     round.requests = (sent.requests - sent.pings) as f64 / count as f64;
     for slot in &slots {
         let nearest = world.serving().closest(slot.key, 60);
-        let holds = |contact: &&kad_core::Contact<crate::Place>| world.holds(contact.address.number(), slot);
+        let holds =
+            |contact: &&kad_core::Contact<crate::SimAddress>| world.holds(contact.address.number(), slot);
         round
             .holders
             .push(nearest.iter().take(20).filter(holds).count() as f64);
         round
-            .astray
+            .misplaced
             .push(nearest.iter().skip(20).filter(holds).count() as f64);
     }
     round.slots = slots;
@@ -179,9 +180,9 @@ fn publish(world: &mut World, count: usize, enough: usize) -> Round {
 /// Requests of a lookup and of a STORE to each of the results.
 fn classic_cost(world: &mut World, count: usize) -> f64 {
     let mut requests = Samples::default();
-    drive(world, count, PER_SECOND, look_up_anywhere, |_, done| {
+    drive(world, count, PER_SECOND, random_lookup, |_, done| {
         if let Some(outcome::Closest(closest)) = done.outcome() {
-            requests.push(f64::from(done.effort.requests) + closest.len() as f64);
+            requests.push(f64::from(done.query_stats.requests) + closest.len() as f64);
         }
     });
     requests.mean()
@@ -196,12 +197,12 @@ fn retrieve(world: &mut World, slots: &[Slot]) -> Round {
         |world| {
             let key: Key = next.next().expect("one for each").key;
             let (kind, read) = (Kind::Immutable, Read::First);
-            (world.anyone(), Command::FindValue { key, kind, read }, ())
+            (world.random_server(), Command::FindValue { key, kind, read }, ())
         },
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
             round.done.push(if found { 100.0 } else { 0.0 });
-            round.took.push(done.effort.took.as_secs_f64() * 1000.0);
+            round.took.push(done.query_stats.took.as_secs_f64() * 1000.0);
         },
     );
     round

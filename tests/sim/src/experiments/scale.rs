@@ -27,11 +27,11 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 /// With more nodes, k is 8.
 const LARGE: usize = 300_000;
 /// Nodes of the network that is made twice.
-const TWICE: usize = 1_000;
+const REPLAY_NODES: usize = 1_000;
 /// The memory of fewer nodes is indistinguishable from the rest of the process.
-const WORTH_WEIGHING: usize = 10_000;
+const MIN_NODES_FOR_MEMORY: usize = 10_000;
 /// From the last join to the measurements.
-const SETTLE: Duration = Duration::from_secs(120);
+const SETTLE_TIME: Duration = Duration::from_secs(120);
 
 const fn k_of(nodes: usize) -> usize {
     if nodes > LARGE { 8 } else { 20 }
@@ -40,8 +40,8 @@ const fn k_of(nodes: usize) -> usize {
 fn run(setup: &Setup<'_>) -> Report {
     let mut report = Report::default();
     let (nodes, k) = (setup.nodes, k_of(setup.nodes));
-    let first = build(setup, nodes.min(TWICE));
-    let again = build(setup, nodes.min(TWICE));
+    let first = build(setup, nodes.min(REPLAY_NODES));
+    let again = build(setup, nodes.min(REPLAY_NODES));
     let same = first.trace().hash() == again.trace().hash();
     drop((first, again));
 
@@ -65,21 +65,21 @@ fn run(setup: &Setup<'_>) -> Report {
         (nodes / 2).clamp(50, 1_000),
         50.0,
         |world| {
-            let (node, target) = (world.anyone(), world.dice().key());
+            let (node, target) = (world.random_server(), world.dice().key());
             let truth = world.closest_to_others(node, target, k);
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
             exact.push(if found { 100.0 } else { 0.0 });
-            requests.push(f64::from(done.effort.requests));
+            requests.push(f64::from(done.query_stats.requests));
         },
     );
 
     let full = nodes == EXPERIMENT.nodes;
     let wants = |row: Row, target| if full { row.target(target) } else { row };
     // A small network fits into what the process had already.
-    if let Some(grown) = grown.filter(|_| nodes >= WORTH_WEIGHING) {
+    if let Some(grown) = grown.filter(|_| nodes >= MIN_NODES_FOR_MEMORY) {
         let each = grown as f64 / nodes as f64;
         let row = Row::new(format!("memory of a node, k = {k}"), "bytes", each).reference(200_000.0);
         report.push(wants(row, Target::AtMost(25_000.0)));
@@ -115,7 +115,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report.push(Row::new("same seed, same hash (1 is yes)", "", same).target(Target::AtLeast(1.0)));
     report.notes.push(format!(
         "Memory is the growth of the process during the join; the hash is compared between two runs with {} nodes.",
-        nodes.min(TWICE)
+        nodes.min(REPLAY_NODES)
     ));
     report.close(&world);
     report
@@ -139,9 +139,9 @@ fn build(setup: &Setup<'_>, nodes: usize) -> World {
         most: 2_000.0,
         ..Growth::default()
     };
-    world.grow_watched(nodes, Site::Private, &Arc::new(config), growth, |n| {
+    world.grow_with_progress(nodes, Site::Private, &Arc::new(config), growth, |n| {
         setup.progress.done(n as u64);
     });
-    world.run_for(SETTLE);
+    world.run_for(SETTLE_TIME);
     world
 }

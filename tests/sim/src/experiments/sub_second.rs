@@ -9,7 +9,7 @@ use std::sync::Arc;
 use kad_core::{Command, Config, Duration, Key, Kind, QueryStats, Read, outcome};
 
 use super::{Experiment, Setup, node_bytes};
-use crate::load::{drive, put_anywhere};
+use crate::load::{drive, random_put};
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
 use crate::{Growth, Links, Site, World};
 
@@ -35,8 +35,8 @@ const WIDE: [u16; 5] = [160, 120, 80, 60, 40];
 /// Warm links, and nodes with these buckets.
 const WARM_AND_WIDE: &str = "warm, wide buckets";
 /// Operations of each kind; with fewer, a 99th percentile is the one slowest.
-const FEWEST: usize = 400;
-const MOST: usize = 2_000;
+const MIN_OPERATIONS: usize = 400;
+const MAX_OPERATIONS: usize = 2_000;
 /// Operations begun per second, all over the network.
 const PER_SECOND: f64 = 50.0;
 
@@ -105,7 +105,7 @@ fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>, config: Co
     setup
         .progress
         .stage(&format!("joining, {links} links"), setup.nodes as u64);
-    world.grow_watched(
+    world.grow_with_progress(
         setup.nodes,
         Site::Private,
         &Arc::new(config),
@@ -118,13 +118,13 @@ fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>, config: Co
 
 /// How many of each kind.
 fn operations(nodes: usize) -> usize {
-    (nodes / 4).clamp(FEWEST, MOST)
+    (nodes / 4).clamp(MIN_OPERATIONS, MAX_OPERATIONS)
 }
 
 /// Crashes a share of the nodes.
 fn kill(world: &mut World, nodes: usize) {
     for _ in 0..(nodes as f64 * DEAD) as usize {
-        let victim = world.anyone();
+        let victim = world.random_server();
         world.kill(victim);
     }
 }
@@ -138,10 +138,10 @@ struct Round {
 }
 
 impl Round {
-    fn add(&mut self, good: bool, effort: &QueryStats) {
+    fn add(&mut self, good: bool, query_stats: &QueryStats) {
         self.good.push(if good { 100.0 } else { 0.0 });
-        self.took.push(effort.took.as_secs_f64() * 1000.0);
-        self.requests.push(f64::from(effort.requests));
+        self.took.push(query_stats.took.as_secs_f64() * 1000.0);
+        self.requests.push(f64::from(query_stats.requests));
     }
 }
 
@@ -154,7 +154,7 @@ fn put(world: &mut World, count: usize) -> Vec<Key> {
         count,
         PER_SECOND,
         |world| {
-            let (node, command, slot) = put_anywhere(world, expiry, usize::MAX);
+            let (node, command, slot) = random_put(world, expiry, usize::MAX);
             keys.push(slot.key);
             (node, command, ())
         },
@@ -175,7 +175,7 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
             let key = *next.next().expect("one for each");
             let near = world.serving().closest(key, 40);
             let reader = loop {
-                let node = world.anyone();
+                let node = world.random_server();
                 if !near.contains(&world.contact(node)) {
                     break node;
                 }
@@ -185,7 +185,7 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
         },
         |_, done| {
             let found = matches!(done.outcome(), Some(outcome::Found { records, .. }) if !records.is_empty());
-            round.add(found, &done.effort);
+            round.add(found, &done.query_stats);
         },
     );
     round
@@ -199,13 +199,13 @@ fn look_up(world: &mut World, count: usize) -> Round {
         count,
         PER_SECOND,
         |world| {
-            let (node, target) = (world.anyone(), world.dice().key());
+            let (node, target) = (world.random_server(), world.dice().key());
             let truth = world.closest_to_others(node, target, 20);
             (node, Command::FindNode { target }, truth)
         },
         |_, done| {
             let exact = matches!(done.outcome(), Some(outcome::Closest(closest)) if closest == done.note);
-            round.add(exact, &done.effort);
+            round.add(exact, &done.query_stats);
         },
     );
     round

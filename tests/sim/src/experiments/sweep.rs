@@ -100,7 +100,7 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     owner.republish = CYCLE;
     let mut world = setup.world(Links::quick());
     setup.progress.stage("joining", setup.nodes as u64);
-    world.grow_watched(
+    world.grow_with_progress(
         setup.nodes - 1,
         Site::Private,
         &Arc::new(config),
@@ -127,7 +127,7 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
     );
     (0..world.len())
         .filter(|&node| node != owner)
-        .for_each(|node| world.burn(node));
+        .for_each(|node| world.clear_store(node));
     let quiet = idle_requests(&mut world, owner);
     let (before, traffic) = (stats(&world, owner), world.traffic());
     world.run_for(CYCLE);

@@ -10,7 +10,7 @@ use crate::{Site, World};
 const SYBIL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Turns existing nodes and newly joined Sybils into adversaries.
-pub(super) fn turn(world: &mut World, scenario: &Scenario, first_value: Option<Key>) {
+pub(super) fn corrupt(world: &mut World, scenario: &Scenario, first_value: Option<Key>) {
     let honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.machine(node).is_some())
         .collect();
@@ -64,7 +64,7 @@ fn sybils(
         let id = match (key, nearest) {
             // The first bit that the nearest honest node does not share with the key, and those before it, are the
             // key's.
-            (Some(key), Some(shared)) => beside(world, key, shared + 1),
+            (Some(key), Some(shared)) => id_with_prefix(world, key, shared + 1),
             _ => world.dice().key().to_node_id(),
         };
         let site = match sites {
@@ -80,10 +80,10 @@ fn sybils(
 }
 
 /// A random id that shares at least `shared` leading bits with a key.
-fn beside(world: &mut World, key: Key, shared: u32) -> NodeId {
+fn id_with_prefix(world: &mut World, key: Key, shared: u32) -> NodeId {
     let (mut limbs, random) = (key.to_limbs(), world.dice().key().to_limbs());
-    for (place, (limb, random)) in limbs.iter_mut().zip(random).enumerate() {
-        let kept = shared.saturating_sub(64 * place as u32).min(64);
+    for (index, (limb, random)) in limbs.iter_mut().zip(random).enumerate() {
+        let kept = shared.saturating_sub(64 * index as u32).min(64);
         let free = u64::MAX.checked_shr(kept).unwrap_or(0);
         *limb = *limb & !free | random & free;
     }
@@ -93,7 +93,9 @@ fn beside(world: &mut World, key: Key, shared: u32) -> NodeId {
 fn adversary(world: &mut World, group: &Group, members: &[usize], honest: &[usize]) -> Box<dyn Adversary> {
     match group.kind {
         Kind::Silent => Box::new(Silent),
-        Kind::Lying => Box::new(Lying { told: group.told }),
+        Kind::Lying => Box::new(Lying {
+            contacts_per_response: group.contacts_per_response,
+        }),
         Kind::Flooding => {
             let mut victims = honest.to_vec();
             world.dice().shuffle(&mut victims);
@@ -113,7 +115,7 @@ mod tests {
     use crate::{Growth, Links};
 
     #[test]
-    fn sybils_are_nearer_to_the_first_value_than_anybody_honest() {
+    fn sybils_are_nearer_to_the_first_value_than_any_honest_node() {
         let text = "[network]\nnodes = 100\nsettle = \"1m\"\n[[adversaries]]\nkind = \"silent\"\ncount = 30\nnear = \
                     \"first-value\"\n[load]\nvalues = 1\ngets = 0.01\nduration = \"2m\"\n";
         let scenario = Scenario::parse(Path::new("x.toml"), text).expect("it is a scenario");
@@ -125,7 +127,7 @@ mod tests {
             &Arc::clone(&scenario.config),
             Growth::default(),
         );
-        turn(&mut world, &scenario, Some(key));
+        corrupt(&mut world, &scenario, Some(key));
         assert_eq!((world.serving().len(), world.colluders().len()), (100, 30));
         let nearest = world.serving().closest(key, 1)[0].id.distance(key);
         assert!(
@@ -146,11 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn ids_beside_a_key_share_what_they_should() {
+    fn generated_ids_share_the_requested_prefix() {
         let mut world = World::new(7, Links::quick());
         for shared in [0, 1, 13, 63, 64, 65, 128, 255] {
             let key = world.dice().key();
-            let ids: Vec<_> = (0..200).map(|_| beside(&mut world, key, shared)).collect();
+            let ids: Vec<_> = (0..200)
+                .map(|_| id_with_prefix(&mut world, key, shared))
+                .collect();
             let zeros = ids.iter().map(|id| id.distance(key).leading_zeros());
             // Among 200 ids, one almost certainly shares only the required bits.
             assert_eq!(zeros.min(), Some(shared));

@@ -7,8 +7,8 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::Scenario;
-use super::values::{Between, Count, LinesName, Positive, Rate, Share, Span, Spot};
-use crate::Place;
+use super::values::{Between, Count, HumanDuration, LinesName, Positive, Rate, Share, SybilTarget};
+use crate::SimAddress;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -31,10 +31,10 @@ pub(super) struct File {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct NetworkTable {
-    pub(super) nodes: Option<Between<{ Scenario::MIN_NODES as i64 }, { Place::MAX_NUMBER as i64 }>>,
+    pub(super) nodes: Option<Between<{ Scenario::MIN_NODES as i64 }, { SimAddress::MAX_NUMBER as i64 }>>,
     pub(super) site: SiteName,
     pub(super) joins_per_second: Option<Count>,
-    pub(super) settle: Option<Span>,
+    pub(super) settle: Option<HumanDuration>,
     pub(super) dead: Share,
 }
 
@@ -56,13 +56,13 @@ pub(super) struct ConfigTable {
     pub(super) paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
     pub(super) max_paths: Option<Between<1, { kad_core::lookup::MAX_PATHS as i64 }>>,
     pub(super) sybil_defence: Option<bool>,
-    pub(super) refresh: Option<Span>,
-    pub(super) repair: Option<Span>,
-    pub(super) republish: Option<Span>,
+    pub(super) refresh: Option<HumanDuration>,
+    pub(super) repair: Option<HumanDuration>,
+    pub(super) republish: Option<HumanDuration>,
     pub(super) max_queries: Option<Count>,
     pub(super) max_pending_requests: Option<Count>,
-    pub(super) rewrite_every: Option<Span>,
-    pub(super) failed_peer_timeout: Option<Span>,
+    pub(super) rewrite_every: Option<HumanDuration>,
+    pub(super) failed_peer_timeout: Option<HumanDuration>,
     pub(super) table: TableTable,
     pub(super) timeouts: TimeoutsTable,
 }
@@ -91,11 +91,11 @@ pub(super) enum Groups {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct TimeoutsTable {
-    pub(super) floor: Option<Span>,
-    pub(super) cap: Option<Span>,
-    pub(super) initial: Option<Span>,
-    pub(super) store_floor: Option<Span>,
-    pub(super) hedge_floor: Option<Span>,
+    pub(super) floor: Option<HumanDuration>,
+    pub(super) cap: Option<HumanDuration>,
+    pub(super) initial: Option<HumanDuration>,
+    pub(super) store_floor: Option<HumanDuration>,
+    pub(super) hedge_floor: Option<HumanDuration>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -105,23 +105,28 @@ pub(super) struct LinksTable {
     pub(super) jitter: Option<Share>,
     pub(super) loss: Option<Share>,
     pub(super) connections: Option<Count>,
-    pub(super) idle: Option<Span>,
-    pub(super) disk: Option<Span>,
+    pub(super) idle: Option<HumanDuration>,
+    pub(super) disk: Option<HumanDuration>,
     pub(super) lines: Option<LinesName>,
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) enum DelayTable {
-    Internet { scale: Positive },
-    Even { shortest: Span, longest: Span },
+    Internet {
+        scale: Positive,
+    },
+    Even {
+        shortest: HumanDuration,
+        longest: HumanDuration,
+    },
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct PartitionTable {
-    pub(super) at: Span,
-    pub(super) lasts: Span,
+    pub(super) at: HumanDuration,
+    pub(super) lasts: HumanDuration,
     pub(super) share: Share,
 }
 
@@ -144,9 +149,9 @@ pub(super) enum Like {
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub(super) enum SpanTable {
-    Exponential { mean: Span },
-    Weibull { shape: Positive, scale: Span },
-    Fixed { span: Span },
+    Exponential { mean: HumanDuration },
+    Weibull { shape: Positive, scale: HumanDuration },
+    Fixed { span: HumanDuration },
 }
 
 #[derive(Debug, Clone, Copy, Deserialize)]
@@ -162,7 +167,7 @@ pub(super) struct GroupTable {
     pub(super) kind: KindName,
     pub(super) share: Option<Share>,
     pub(super) count: Option<Count>,
-    pub(super) near: Option<Spot>,
+    pub(super) near: Option<SybilTarget>,
     pub(super) sites: Option<Between<1, 200>>,
     pub(super) told: Option<Between<0, { MAX_CLOSER as i64 }>>,
     pub(super) victims: Option<Count>,
@@ -188,6 +193,6 @@ pub(super) struct LoadTable {
     pub(super) puts: Rate,
     #[serde(default)]
     pub(super) gets: Rate,
-    pub(super) warm_up: Option<Span>,
-    pub(super) duration: Span,
+    pub(super) warm_up: Option<HumanDuration>,
+    pub(super) duration: HumanDuration,
 }

@@ -9,7 +9,7 @@ use kad_core::{
 
 use super::Scenario;
 use crate::report::{Chart, Curve, Report, Row, Samples};
-use crate::{Happening, Traffic, World};
+use crate::{Notification, Traffic, World};
 
 /// How long values live: the longest that a network with default parameters allows.
 const LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -23,7 +23,7 @@ pub(super) struct Driver {
     /// What can be read, and since when it is there, oldest first.
     stored: Vec<(Key, Instant)>,
     /// Pending queries; bounded by the rate of the load and the lifetime of a query.
-    asked: BTreeMap<QueryId, Asked>,
+    asked: BTreeMap<QueryId, PendingQuery>,
     measuring: bool,
     lookups: Tally,
     exact: u64,
@@ -35,13 +35,13 @@ pub(super) struct Driver {
     spent: (Duration, Traffic),
 }
 
-struct Asked {
+struct PendingQuery {
     node: usize,
-    what: What,
+    what: QueryKind,
     measured: bool,
 }
 
-enum What {
+enum QueryKind {
     Lookup(Key),
     Put(Key),
     Get,
@@ -61,14 +61,14 @@ struct Tally {
 }
 
 impl Tally {
-    fn end(&mut self, succeeded: bool, effort: &QueryStats) {
+    fn end(&mut self, succeeded: bool, query_stats: &QueryStats) {
         self.ended += 1;
         self.succeeded += u64::from(succeeded);
-        self.hops.push(effort.hops.into());
-        self.requests.push(effort.requests.into());
-        self.failures.push(effort.failures.into());
+        self.hops.push(query_stats.hops.into());
+        self.requests.push(query_stats.requests.into());
+        self.failures.push(query_stats.failures.into());
         if succeeded {
-            self.milliseconds.push(effort.took.as_secs_f64() * 1000.0);
+            self.milliseconds.push(query_stats.took.as_secs_f64() * 1000.0);
         }
     }
 
@@ -146,7 +146,7 @@ impl Driver {
     }
 
     /// Whether a query that counts has not ended yet.
-    pub(super) fn waits(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         self.asked.values().any(|asked| asked.measured)
     }
 
@@ -157,7 +157,7 @@ impl Driver {
 
     pub(super) fn lookup(&mut self, world: &mut World) {
         let target = world.dice().key();
-        self.ask(world, What::Lookup(target), Command::FindNode { target });
+        self.ask(world, QueryKind::Lookup(target), Command::FindNode { target });
     }
 
     pub(super) fn put(&mut self, world: &mut World) {
@@ -165,7 +165,7 @@ impl Driver {
         let Some(record) = record(world, &value) else {
             return;
         };
-        let what = What::Put(record.key());
+        let what = QueryKind::Put(record.key());
         let store = Command::Store {
             record,
             expected: None,
@@ -190,53 +190,62 @@ impl Driver {
             kind: Kind::Immutable,
             read: Read::First,
         };
-        self.ask(world, What::Get, find);
+        self.ask(world, QueryKind::Get, find);
     }
 
-    fn ask(&mut self, world: &mut World, what: What, command: Command<crate::Place>) {
+    fn ask(&mut self, world: &mut World, what: QueryKind, command: Command<crate::SimAddress>) {
         if world.serving().is_empty() {
             return; // No node is running.
         }
-        let node = world.anyone();
+        let node = world.random_server();
         let query = world.command(node, command);
         let measured = self.measuring;
-        self.asked.insert(query, Asked { node, what, measured });
+        self.asked.insert(query, PendingQuery { node, what, measured });
     }
 
-    pub(super) fn on(&mut self, world: &World, happening: Happening) {
-        match happening {
-            Happening::Finished {
-                query, event, effort, ..
+    pub(super) fn on(&mut self, world: &World, notification: Notification) {
+        match notification {
+            Notification::Finished {
+                query,
+                event,
+                query_stats,
+                ..
             } => {
                 if let Some(asked) = self.asked.remove(&query) {
-                    self.finished(world, &asked, *event, &effort);
+                    self.finished(world, &asked, *event, &query_stats);
                 }
             }
-            Happening::Down { node } => {
+            Notification::Down { node } => {
                 let gone = self.asked.extract_if(.., |_, asked| asked.node == node);
                 for (_, asked) in gone.filter(|(_, asked)| asked.measured) {
                     match asked.what {
-                        What::Lookup(_) => self.lookups.abandoned += 1,
-                        What::Put(_) => self.puts.abandoned += 1,
-                        What::Get => self.gets.abandoned += 1,
+                        QueryKind::Lookup(_) => self.lookups.abandoned += 1,
+                        QueryKind::Put(_) => self.puts.abandoned += 1,
+                        QueryKind::Get => self.gets.abandoned += 1,
                     }
                 }
             }
-            Happening::Up { .. } | Happening::Woke { .. } => {}
+            Notification::Up { .. } | Notification::Wakeup { .. } => {}
         }
     }
 
-    fn finished(&mut self, world: &World, asked: &Asked, event: Event<crate::Place>, effort: &QueryStats) {
+    fn finished(
+        &mut self,
+        world: &World,
+        asked: &PendingQuery,
+        event: Event<crate::SimAddress>,
+        query_stats: &QueryStats,
+    ) {
         match asked.what {
-            What::Lookup(target) if asked.measured => {
+            QueryKind::Lookup(target) if asked.measured => {
                 let Event::Closest(Finished {
                     result: Ok(outcome::Closest(found)),
                     ..
                 }) = event
                 else {
-                    return self.lookups.end(false, effort);
+                    return self.lookups.end(false, query_stats);
                 };
-                self.lookups.end(!found.is_empty(), effort);
+                self.lookups.end(!found.is_empty(), query_stats);
                 let me = world.contact(asked.node).id;
                 let mut truth = world.serving().closest(target, self.k + 1);
                 truth.retain(|contact| contact.id != me);
@@ -245,8 +254,8 @@ impl Driver {
                 let hits = truth.iter().filter(|contact| found.contains(contact)).count();
                 self.overlap.push(hits as f64 / truth.len().max(1) as f64);
             }
-            What::Lookup(_) => {}
-            What::Put(key) => {
+            QueryKind::Lookup(_) => {}
+            QueryKind::Put(key) => {
                 let holders = match event {
                     Event::Stored(Finished {
                         result: Ok(stored), ..
@@ -257,15 +266,15 @@ impl Driver {
                     self.is_stored(key, world.now().monotonic);
                 }
                 if asked.measured {
-                    self.puts.end(holders > 0, effort);
+                    self.puts.end(holders > 0, query_stats);
                     self.holders.push(holders as f64);
                 }
             }
-            What::Get if asked.measured => {
+            QueryKind::Get if asked.measured => {
                 let found = matches!(event, Event::Found(Finished { result: Ok(found), .. }) if !found.records.is_empty());
-                self.gets.end(found, effort);
+                self.gets.end(found, query_stats);
             }
-            What::Get => {}
+            QueryKind::Get => {}
         }
     }
 

@@ -3,10 +3,10 @@
 use kad_core::{Command, Duration, Record, outcome};
 
 use super::load::Driver;
-use super::{Life, Load, Partition, Scenario, enemies, tables};
+use super::{Churn, Load, Partition, Scenario, enemies, tables};
 use crate::experiments::{Progress, Setup};
 use crate::report::{Report, Row};
-use crate::{Happening, World};
+use crate::{Notification, World};
 
 /// Steps of the load that the progress shows, and points of its curves.
 const STEPS: u32 = 200;
@@ -43,18 +43,18 @@ pub(super) fn play(scenario: &Scenario, setup: &Setup<'_>) -> Report {
     let mut world = setup.world(scenario.links);
     let mut driver = Driver::new(&mut world, scenario);
     join(&mut world, scenario, setup);
-    enemies::turn(&mut world, scenario, driver.first_key());
+    enemies::corrupt(&mut world, scenario, driver.first_key());
     store_values(&mut world, &mut driver, setup.progress);
-    bury(&mut world, scenario.dead);
-    match &scenario.life {
-        Life::Still => {}
-        Life::Sessions(sessions) => world.churn(sessions.clone()),
-        Life::Trace(trace) => follow(&mut world, trace, scenario),
+    crash(&mut world, scenario.dead);
+    match &scenario.churn {
+        Churn::Still => {}
+        Churn::Sessions(sessions) => world.churn(sessions.clone()),
+        Churn::Trace(trace) => replay_trace(&mut world, trace, scenario),
     }
     let up = under_load(&mut world, scenario, &mut driver, setup);
     driver.report(&mut report, up.mean);
     tables::report(&world, scenario.config.k, &mut report);
-    if !matches!(scenario.life, Life::Still) {
+    if !matches!(scenario.churn, Churn::Still) {
         report.charts.push(up.chart);
     }
     report.notes.push(
@@ -68,7 +68,7 @@ pub(super) fn play(scenario: &Scenario, setup: &Setup<'_>) -> Report {
 /// The nodes join, one after the other.
 fn join(world: &mut World, scenario: &Scenario, setup: &Setup<'_>) {
     setup.progress.stage("joining", setup.nodes as u64);
-    world.grow_watched(
+    world.grow_with_progress(
         setup.nodes,
         scenario.site,
         &scenario.config,
@@ -86,7 +86,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
     let records = driver.values(world);
     progress.stage("storing", records.len() as u64);
     for (done, record) in records.into_iter().enumerate() {
-        let (node, key) = (world.anyone(), record.key());
+        let (node, key) = (world.random_server(), record.key());
         let store = Command::Store {
             record,
             expected: None,
@@ -104,7 +104,7 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
 }
 
 /// Crashes a share of the nodes.
-fn bury(world: &mut World, share: f64) {
+fn crash(world: &mut World, share: f64) {
     let mut honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.machine(node).is_some())
         .collect();
@@ -114,7 +114,7 @@ fn bury(world: &mut World, share: f64) {
 }
 
 /// Stops the nodes that are down at the start of the trace, then replays it.
-fn follow(world: &mut World, trace: &crate::SessionTrace, scenario: &Scenario) {
+fn replay_trace(world: &mut World, trace: &crate::SessionTrace, scenario: &Scenario) {
     let mut up = vec![false; trace.nodes()];
     for &(node, from, _) in &trace.sessions {
         if from == kad_core::Instant::ZERO {
@@ -125,7 +125,7 @@ fn follow(world: &mut World, trace: &crate::SessionTrace, scenario: &Scenario) {
     (0..up.len().min(world.len()))
         .filter(absent)
         .for_each(|node| world.kill(node));
-    world.follow(trace, scenario.site, &scenario.config);
+    world.replay_trace(trace, scenario.site, &scenario.config);
 }
 
 /// How many nodes were up.
@@ -141,11 +141,11 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
     } = scenario.load;
     setup.progress.stage("load", u64::from(STEPS));
     for wake in [Wake::Lookup, Wake::Put, Wake::Get] {
-        plan(world, scenario, wake, setup.nodes);
+        schedule(world, scenario, wake, setup.nodes);
     }
     let begins = world.now().monotonic + warm_up;
-    while let Some(happening) = world.next(begins) {
-        on(world, scenario, driver, setup, happening);
+    while let Some(notification) = world.next(begins) {
+        on(world, scenario, driver, setup, notification);
     }
     driver.begin(world);
     if let Some(partition) = scenario.partition {
@@ -154,8 +154,8 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
     let step = duration / STEPS;
     world.wake(step, Wake::Step as u64);
     let mut counts = Vec::new();
-    while let Some(happening) = world.next(begins + duration) {
-        if let Happening::Woke { token } = happening
+    while let Some(notification) = world.next(begins + duration) {
+        if let Notification::Wakeup { token } = notification
             && Wake::of(token) == Some(Wake::Step)
         {
             counts.push(world.serving().len() as f64);
@@ -163,15 +163,15 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
             world.wake(step, token);
             continue;
         }
-        on(world, scenario, driver, setup, happening);
+        on(world, scenario, driver, setup, notification);
     }
     driver.end(world);
     // Lets pending queries finish without starting new ones.
     let last = world.now().monotonic + 2 * kad_core::QUERY_TIMEOUT;
-    while driver.waits() {
+    while driver.has_pending() {
         match world.next(last) {
-            Some(Happening::Woke { .. } | Happening::Up { .. }) => {}
-            Some(happening) => driver.on(world, happening),
+            Some(Notification::Wakeup { .. } | Notification::Up { .. }) => {}
+            Some(notification) => driver.on(world, notification),
             None => break,
         }
     }
@@ -195,22 +195,28 @@ fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup
     }
 }
 
-fn on(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup: &Setup<'_>, happening: Happening) {
-    let Happening::Woke { token } = happening else {
-        return driver.on(world, happening);
+fn on(
+    world: &mut World,
+    scenario: &Scenario,
+    driver: &mut Driver,
+    setup: &Setup<'_>,
+    notification: Notification,
+) {
+    let Notification::Wakeup { token } = notification else {
+        return driver.on(world, notification);
     };
     match Wake::of(token) {
         Some(wake @ Wake::Lookup) => {
             driver.lookup(world);
-            plan(world, scenario, wake, setup.nodes);
+            schedule(world, scenario, wake, setup.nodes);
         }
         Some(wake @ Wake::Put) => {
             driver.put(world);
-            plan(world, scenario, wake, setup.nodes);
+            schedule(world, scenario, wake, setup.nodes);
         }
         Some(wake @ Wake::Get) => {
             driver.get(world);
-            plan(world, scenario, wake, setup.nodes);
+            schedule(world, scenario, wake, setup.nodes);
         }
         Some(Wake::Cut) => {
             if let Some(Partition { share, lasts, .. }) = scenario.partition {
@@ -227,7 +233,7 @@ fn on(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup: &Setup
 }
 
 /// Schedules the next operation of a kind, as a Poisson process over the whole network.
-fn plan(world: &mut World, scenario: &Scenario, wake: Wake, nodes: usize) {
+fn schedule(world: &mut World, scenario: &Scenario, wake: Wake, nodes: usize) {
     let rate = match wake {
         Wake::Lookup => scenario.load.lookups,
         Wake::Put => scenario.load.puts,

@@ -9,27 +9,27 @@ use kad_core::{Config, Duration, Parameters};
 use toml::Spanned;
 
 use super::file::*;
-use super::values::{Between, Count, Span, Spot};
-use super::{Group, Kind, Life, Load, Members, Near, Partition, Scenario, ScenarioError};
+use super::values::{Between, Count, HumanDuration, SybilTarget};
+use super::{Churn, Group, Kind, Load, Members, Near, Partition, Scenario, ScenarioError};
 use crate::{Delay, Growth, Links, Returns, SessionTrace, Sessions, Site};
 
 /// A session trace of more bytes has more sessions than [`MAX_TRACE`](crate::MAX_TRACE).
 const MAX_TRACE_BYTES: u64 = 1 << 30;
 
 /// An error that involves several fields: its offset and message.
-type Mistake = (usize, String);
+type FieldError = (usize, String);
 
 /// Reads the text of a scenario.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Scenario, ScenarioError> {
     let file: File = toml::from_str(text).map_err(|error| ScenarioError::parsing(path, text, &error))?;
-    let at = |(offset, what): Mistake| ScenarioError::at(path, text, offset, what);
-    let life = match &file.sessions {
-        None => Life::Still,
-        Some(table) => life(path, table).map_err(at)?,
+    let at = |(offset, what): FieldError| ScenarioError::at(path, text, offset, what);
+    let churn = match &file.sessions {
+        None => Churn::Still,
+        Some(table) => churn(path, table).map_err(at)?,
     };
-    let traced = match &life {
-        Life::Trace(trace) => Some(trace.nodes()),
-        Life::Still | Life::Sessions(_) => None,
+    let traced = match &churn {
+        Churn::Trace(trace) => Some(trace.nodes()),
+        Churn::Still | Churn::Sessions(_) => None,
     };
     let nodes = match (file.network.nodes, traced) {
         (Some(nodes), _) => nodes.get(),
@@ -91,7 +91,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Scenario, ScenarioError> 
             lasts: table.lasts.0,
             share: table.share.0,
         }),
-        life,
+        churn,
         adversaries,
         load,
     })
@@ -103,7 +103,7 @@ fn config(table: &ConfigTable) -> Config {
             *field = given;
         }
     }
-    let span = |given: Option<Span>| given.map(|span| span.0);
+    let span = |given: Option<HumanDuration>| given.map(|span| span.0);
     let count = |given: Option<Count>| given.map(Count::get);
     let mut parameters = Parameters::default();
     set(&mut parameters.k, table.k.map(|k| k.get() as u16));
@@ -185,7 +185,7 @@ fn links(table: &LinksTable) -> Links {
     }
 }
 
-fn life(path: &Path, table: &Spanned<SessionsTable>) -> Result<Life, Mistake> {
+fn churn(path: &Path, table: &Spanned<SessionsTable>) -> Result<Churn, FieldError> {
     let start = table.span().start;
     let table = table.get_ref();
     match table {
@@ -195,14 +195,14 @@ fn life(path: &Path, table: &Spanned<SessionsTable>) -> Result<Life, Mistake> {
             down: None,
             returns: None,
             trace: None,
-        } => Ok(Life::Sessions(Sessions::ipfs())),
+        } => Ok(Churn::Sessions(Sessions::ipfs())),
         SessionsTable {
             like: None,
             up: Some(up),
             down: Some(down),
             returns,
             trace: None,
-        } => Ok(Life::Sessions(Sessions {
+        } => Ok(Churn::Sessions(Sessions {
             up: span(*up),
             down: span(*down),
             returns: match returns.unwrap_or(ReturnsName::Itself) {
@@ -217,14 +217,17 @@ fn life(path: &Path, table: &Spanned<SessionsTable>) -> Result<Life, Mistake> {
             returns: None,
             trace: Some(trace),
         } => {
-            let beside = path.with_file_name(trace.get_ref());
-            let read = read_trace(&beside).map_err(|what| {
+            let trace_path = path.with_file_name(trace.get_ref());
+            let read = read_trace(&trace_path).map_err(|what| {
                 (
                     trace.span().start,
-                    format!("the session trace {} cannot be used: {what}", beside.display()),
+                    format!(
+                        "the session trace {} cannot be used: {what}",
+                        trace_path.display()
+                    ),
                 )
             })?;
-            Ok(Life::Trace(Arc::new(read)))
+            Ok(Churn::Trace(Arc::new(read)))
         }
         _ => Err((
             start,
@@ -235,12 +238,12 @@ fn life(path: &Path, table: &Spanned<SessionsTable>) -> Result<Life, Mistake> {
 }
 
 fn read_trace(path: &Path) -> Result<SessionTrace, String> {
-    let told = |error: io::Error| error.to_string();
-    let size = fs::metadata(path).map_err(told)?.len();
+    let describe = |error: io::Error| error.to_string();
+    let size = fs::metadata(path).map_err(describe)?.len();
     if size > MAX_TRACE_BYTES {
         return Err(format!("it has {size} bytes, more than {MAX_TRACE_BYTES}"));
     }
-    let text = fs::read_to_string(path).map_err(told)?;
+    let text = fs::read_to_string(path).map_err(describe)?;
     let trace: SessionTrace = text
         .parse()
         .map_err(|error: crate::TraceError| error.to_string())?;
@@ -250,18 +253,18 @@ fn read_trace(path: &Path) -> Result<SessionTrace, String> {
     }
 }
 
-const fn span(table: SpanTable) -> crate::Span {
+const fn span(table: SpanTable) -> crate::DurationModel {
     match table {
-        SpanTable::Exponential { mean } => crate::Span::Exponential { mean: mean.0 },
-        SpanTable::Weibull { shape, scale } => crate::Span::Weibull {
+        SpanTable::Exponential { mean } => crate::DurationModel::Exponential { mean: mean.0 },
+        SpanTable::Weibull { shape, scale } => crate::DurationModel::Weibull {
             shape: shape.0,
             scale: scale.0,
         },
-        SpanTable::Fixed { span } => crate::Span::Fixed(span.0),
+        SpanTable::Fixed { span } => crate::DurationModel::Fixed(span.0),
     }
 }
 
-fn load(table: &Spanned<LoadTable>) -> Result<Load, Mistake> {
+fn load(table: &Spanned<LoadTable>) -> Result<Load, FieldError> {
     let start = table.span().start;
     let table = table.get_ref();
     let load = Load {
@@ -285,7 +288,7 @@ fn load(table: &Spanned<LoadTable>) -> Result<Load, Mistake> {
     Ok(load)
 }
 
-fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Group, Mistake> {
+fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Group, FieldError> {
     let wrong = |what: &str| Err((table.span().start, what.to_owned()));
     let table = table.get_ref();
     let members = match (table.share, table.count) {
@@ -297,8 +300,8 @@ fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Gr
             count: count.get(),
             near: match table.near {
                 None => Near::Anywhere,
-                Some(Spot::Key(key)) => Near::Key(key),
-                Some(Spot::FirstValue) => Near::FirstValue,
+                Some(SybilTarget::Key(key)) => Near::Key(key),
+                Some(SybilTarget::FirstValue) => Near::FirstValue,
             },
             sites: table.sites.map_or(0, |sites| sites.get() as u8),
         },
@@ -308,7 +311,7 @@ fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Gr
             );
         }
     };
-    if matches!(table.near, Some(Spot::FirstValue)) && load.values == 0 {
+    if matches!(table.near, Some(SybilTarget::FirstValue)) && load.values == 0 {
         return wrong("near = \"first-value\" needs load.values to be 1 at least");
     }
     let kind = match table.kind {
@@ -325,7 +328,7 @@ fn group(table: &Spanned<GroupTable>, config: &Config, load: &Load) -> Result<Gr
     Ok(Group {
         kind,
         members,
-        told: table.told.map_or(config.k, Between::get),
+        contacts_per_response: table.told.map_or(config.k, Between::get),
         victims: table.victims.map_or(1, Count::get),
         rate: table.rate.map_or(10, Count::get),
     })

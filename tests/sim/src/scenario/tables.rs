@@ -4,13 +4,13 @@ use crate::World;
 use crate::report::{Chart, Curve, Report, Row};
 
 /// Tables that are looked into; more would not change the figures by what their noise is.
-const SAMPLE: usize = 2_000;
+const SAMPLED_TABLES: usize = 2_000;
 
 /// A bucket is far if it has on average four times as many candidates as slots.
-const FAR: f64 = 4.0;
+const FAR_BUCKET_FACTOR: f64 = 4.0;
 
 /// Buckets with fewer contacts in all tables are not drawn: their shares are noise.
-const DRAWN: usize = 50;
+const MIN_PLOTTED_CONTACTS: usize = 50;
 
 /// Contacts of one bucket index, in all tables.
 #[derive(Debug, Clone, Copy, Default)]
@@ -20,15 +20,15 @@ struct Bucket {
     adversaries: usize,
 }
 
-/// Adds the figures of up to [`SAMPLE`] tables, taken evenly.
+/// Adds the figures of up to [`SAMPLED_TABLES`] tables, taken evenly.
 pub(super) fn report(world: &World, k: usize, report: &mut Report) {
     let (mut tables, mut whole, mut nearly, mut known) = (0usize, 0usize, 0usize, 0usize);
-    let (mut places, mut taken) = (0usize, 0usize);
+    let (mut slots, mut filled) = (0usize, 0usize);
     let mut buckets: Vec<Bucket> = Vec::new();
     let honest: Vec<usize> = (0..world.len())
         .filter(|&node| world.machine(node).is_some())
         .collect();
-    let every = honest.len().div_ceil(SAMPLE).max(1);
+    let every = honest.len().div_ceil(SAMPLED_TABLES).max(1);
     for &node in honest.iter().step_by(every) {
         let Some(machine) = world.machine(node) else {
             continue;
@@ -47,9 +47,9 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
         known += knows;
         let mut expected = world.serving().len() as f64 / 2.0;
         let mut bucket = 0;
-        while expected > FAR * table.bucket_capacity(bucket) as f64 {
-            places += table.bucket_capacity(bucket);
-            taken += table.bucket_len(bucket);
+        while expected > FAR_BUCKET_FACTOR * table.bucket_capacity(bucket) as f64 {
+            slots += table.bucket_capacity(bucket);
+            filled += table.bucket_len(bucket);
             expected /= 2.0;
             bucket += 1;
         }
@@ -87,8 +87,8 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
         "%",
         percent(known, tables * closest),
     ));
-    if places > 0 {
-        report.push(Row::new("tables, far buckets full", "%", percent(taken, places)));
+    if slots > 0 {
+        report.push(Row::new("tables, far buckets full", "%", percent(filled, slots)));
     }
     report.push(Row::new(
         "tables, dead",
@@ -108,7 +108,7 @@ fn chart(buckets: &[Bucket], with_adversaries: bool, report: &mut Report) {
         points: buckets
             .iter()
             .enumerate()
-            .filter(|(_, bucket)| bucket.contacts >= DRAWN)
+            .filter(|(_, bucket)| bucket.contacts >= MIN_PLOTTED_CONTACTS)
             .map(|(index, bucket)| {
                 (
                     index as f64,

@@ -1,7 +1,7 @@
 //! Tests of scenario files and their error messages.
 
 use super::*;
-use crate::experiments::Unwatched;
+use crate::experiments::NoProgress;
 
 fn parse(text: &str) -> Result<Scenario, ScenarioError> {
     Scenario::parse(Path::new("folder/some.toml"), text)
@@ -19,7 +19,7 @@ fn run(scenario: &Scenario, seed: u64) -> Report {
         nodes: scenario.nodes(),
         seed,
         lines: crate::Lines::Ideal,
-        progress: &Unwatched,
+        progress: &NoProgress,
     })
 }
 
@@ -30,7 +30,7 @@ fn figure(report: &Report, metric: &str) -> f64 {
 }
 
 #[test]
-fn a_network_without_trouble_answers_everything() {
+fn a_healthy_network_answers_all_queries() {
     let scenario = parse(
         "[network]\nnodes = 60\n[links]\ndelay = { even = { shortest = \"1ms\", longest = \"5ms\" } }\n\
          [load]\nvalues = 5\nlookups = 0.02\nputs = 0.01\ngets = 0.02\nduration = \"5m\"\n",
@@ -67,7 +67,7 @@ fn the_same_seed_gives_the_same_hash_and_another_seed_another() {
 }
 
 #[test]
-fn a_cut_network_answers_less_than_a_whole_one() {
+fn a_partitioned_network_answers_fewer_queries() {
     let cut = "[partition]\nat = \"0\"\nlasts = \"1h\"\nshare = 0.5";
     let whole = run(&with("").expect("it is a scenario"), 5);
     let halves = run(&with(cut).expect("it is a scenario"), 5);
@@ -76,7 +76,7 @@ fn a_cut_network_answers_less_than_a_whole_one() {
 }
 
 #[test]
-fn nobody_is_asked_while_nobody_is_up() {
+fn no_query_starts_while_all_nodes_are_down() {
     // Two nodes that are mostly down: no panic, whatever happens.
     let text = "[network]\nnodes = 2\n[sessions]\nup = { fixed = { span = \"5s\" } }\ndown = { fixed = { span = \
                 \"60s\" } }\n[load]\nlookups = 1\nputs = 1\ngets = 1\nduration = \"10m\"\n";
@@ -85,7 +85,7 @@ fn nobody_is_asked_while_nobody_is_up() {
 }
 
 #[test]
-fn flooding_adversaries_knock() {
+fn flooding_adversaries_send_requests() {
     let flood = "[[adversaries]]\nkind = \"flooding\"\ncount = 20\nsites = 2\nvictims = 3\nrate = 5\n\
                  [[adversaries]]\nkind = \"lying\"\nshare = 0.1";
     let report = run(&with(flood).expect("it is a scenario"), 1);
@@ -121,7 +121,7 @@ fn a_session_trace_lies_beside_the_scenario() {
 }
 
 #[test]
-fn mistakes_are_told_with_file_line_and_field() {
+fn errors_name_the_file_line_and_field() {
     for (text, line, field, words) in [
         ("[links]\nlost = 0.1", 2, "links.lost", "unknown field"),
         ("[links]\nloss = 1.5", 2, "links.loss", "from 0 to 0.9"),
@@ -194,12 +194,12 @@ fn mistakes_are_told_with_file_line_and_field() {
             (Some(line), Some(field)),
             "{error}"
         );
-        let told = error.to_string();
+        let message = error.to_string();
         assert!(
-            told.contains("folder/some.toml") && told.contains(words),
-            "{told}"
+            message.contains("folder/some.toml") && message.contains(words),
+            "{message}"
         );
-        assert!(!told.contains('\n'), "{told}");
+        assert!(!message.contains('\n'), "{message}");
     }
     for (text, words) in [
         ("[network]\nnodes = 5", "load"),
@@ -213,24 +213,24 @@ fn mistakes_are_told_with_file_line_and_field() {
         ("[network\n", "line 1"),
         ("", "load"),
     ] {
-        let told = parse(text).expect_err(text).to_string();
-        assert!(told.contains(words) && !told.contains('\n'), "{told}");
+        let message = parse(text).expect_err(text).to_string();
+        assert!(message.contains(words) && !message.contains('\n'), "{message}");
     }
 }
 
 #[test]
-fn a_file_that_is_not_there_is_told() {
-    let told = Scenario::read(Path::new("nowhere/x.toml"))
+fn a_missing_file_is_reported() {
+    let message = Scenario::read(Path::new("nowhere/x.toml"))
         .expect_err("it is not there")
         .to_string();
     assert!(
-        told.contains("nowhere/x.toml") && told.contains("cannot be read"),
-        "{told}"
+        message.contains("nowhere/x.toml") && message.contains("cannot be read"),
+        "{message}"
     );
 }
 
 #[test]
-fn more_takes_more_memory() {
+fn the_memory_estimate_grows_with_the_scenario() {
     let memory = |text: &str, nodes| with(text).expect("it is a scenario").memory(nodes);
     let plain = memory("", 1000);
     assert!(plain > 1_000_000 && plain < 100_000_000, "{plain}");

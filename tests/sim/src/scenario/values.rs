@@ -58,20 +58,20 @@ impl TryFrom<f64> for Positive {
 /// A whole number between two bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "i64")]
-pub(super) struct Between<const LEAST: i64, const MOST: i64>(i64);
+pub(super) struct Between<const MIN: i64, const MAX: i64>(i64);
 
-impl<const LEAST: i64, const MOST: i64> TryFrom<i64> for Between<LEAST, MOST> {
+impl<const MIN: i64, const MAX: i64> TryFrom<i64> for Between<MIN, MAX> {
     type Error = String;
 
     fn try_from(number: i64) -> Result<Self, Self::Error> {
-        match (LEAST..=MOST).contains(&number) {
+        match (MIN..=MAX).contains(&number) {
             true => Ok(Self(number)),
-            false => Err(format!("this is a whole number from {LEAST} to {MOST}")),
+            false => Err(format!("this is a whole number from {MIN} to {MAX}")),
         }
     }
 }
 
-impl<const LEAST: i64, const MOST: i64> Between<LEAST, MOST> {
+impl<const MIN: i64, const MAX: i64> Between<MIN, MAX> {
     /// The bounds of every use are within those of `usize`.
     pub(super) const fn get(self) -> usize {
         self.0 as usize
@@ -84,22 +84,22 @@ pub(super) type Count = Between<1, 1_000_000>;
 /// A human-readable duration of at most 100 days; longer runs would not finish.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) struct Span(pub(super) Duration);
+pub(super) struct HumanDuration(pub(super) Duration);
 
-impl TryFrom<String> for Span {
+impl TryFrom<String> for HumanDuration {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
         /// The longest.
-        const LONGEST: Duration = Duration::from_secs(100 * 86_400);
+        const MAX_DURATION: Duration = Duration::from_secs(100 * 86_400);
         if text == "0" {
             return Ok(Self(Duration::ZERO));
         }
-        let span = humantime::parse_duration(&text).map_err(|error| {
+        let duration = humantime::parse_duration(&text).map_err(|error| {
             format!("{error}; a time is written like \"20ms\", \"90s\", \"10m\" or \"1h 30m\"")
         })?;
-        match span <= LONGEST {
-            true => Ok(Self(span)),
+        match duration <= MAX_DURATION {
+            true => Ok(Self(duration)),
             false => Err("a time is 100 days at most".to_owned()),
         }
     }
@@ -122,12 +122,12 @@ impl TryFrom<String> for LinesName {
 /// Which key Sybils gather at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub(super) enum Spot {
+pub(super) enum SybilTarget {
     Key(Key),
     FirstValue,
 }
 
-impl TryFrom<String> for Spot {
+impl TryFrom<String> for SybilTarget {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {

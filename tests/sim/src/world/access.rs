@@ -28,7 +28,7 @@ impl Access {
 
 /// A message between two access lines.
 #[derive(Debug)]
-pub(super) struct Crossing {
+pub(super) struct InTransit {
     from: u32,
     to: u32,
     /// How long it takes without the lines.
@@ -42,7 +42,7 @@ pub(super) struct Crossing {
 
 impl World {
     /// Carries a message that can be sent `at` a time from one node to another.
-    pub(super) fn carry(
+    pub(super) fn transmit(
         &mut self,
         at: Instant,
         (from, to): (u32, u32),
@@ -54,7 +54,7 @@ impl World {
             self.queue.push(at + transit, arrival);
             return;
         }
-        let crossing = Crossing {
+        let message = InTransit {
             from,
             to,
             transit,
@@ -63,47 +63,47 @@ impl World {
             arrival,
         };
         if at > self.now {
-            self.queue.push(at, Arrival::Crossing(Box::new(crossing)));
+            self.queue.push(at, Arrival::InTransit(Box::new(message)));
         } else {
-            self.cross(crossing);
+            self.advance_in_transit(message);
         }
     }
 
     /// Puts a message into the queue of its sender's uplink or, once it has crossed that, of its receiver's downlink.
-    pub(super) fn cross(&mut self, mut crossing: Crossing) {
-        let (from, to) = (crossing.from as usize, crossing.to as usize);
+    pub(super) fn advance_in_transit(&mut self, mut message: InTransit) {
+        let (from, to) = (message.from as usize, message.to as usize);
         let up = *self.access[from].queues.line();
-        let Some((queued, left)) = crossing.sent else {
-            let left = self.access[from].queues.send(self.now, crossing.bytes);
-            self.access[from].uploaded += crossing.bytes as u64;
+        let Some((queued, left)) = message.sent else {
+            let left = self.access[from].queues.send(self.now, message.bytes);
+            self.access[from].uploaded += message.bytes as u64;
             let (down, wires) = (self.access[to].queues.line(), &mut self.wires);
-            let transit = up.transit(down, crossing.transit, crossing.bytes, || wires.share());
-            crossing.sent = Some((self.now, left));
+            let transit = up.transit(down, message.transit, message.bytes, || wires.share());
+            message.sent = Some((self.now, left));
             self.queue
-                .push(left + transit, Arrival::Crossing(Box::new(crossing)));
+                .push(left + transit, Arrival::InTransit(Box::new(message)));
             return;
         };
         if (queued..left).contains(&self.access[from].down) {
             if let Arrival::Request { call, .. }
             | Arrival::Response { call, .. }
-            | Arrival::Failure { call, .. } = crossing.arrival
+            | Arrival::Failure { call, .. } = message.arrival
             {
                 self.calls.close(call);
             }
             return;
         }
         let queues = &mut self.access[to].queues;
-        let received = queues.receive(self.now, crossing.bytes, up.up);
-        if let Arrival::Request { call, .. } = crossing.arrival
-            && crossing.bytes > FIRST_FLIGHT
+        let received = queues.receive(self.now, message.bytes, up.up);
+        if let Arrival::Request { call, .. } = message.arrival
+            && message.bytes > FIRST_FLIGHT
             && let Some(call) = self.calls.get(call)
         {
-            let back = crossing.transit + self.lines_between(crossing.from, crossing.to);
+            let back = message.transit + self.lines_between(message.from, message.to);
             let (node, epoch, id) = (call.by, call.epoch, call.id);
             self.queue
                 .push(received + back, Arrival::Acknowledged { node, epoch, id });
         }
-        self.queue.push(received, crossing.arrival);
+        self.queue.push(received, message.arrival);
     }
 
     /// Bytes that a node has sent over its access line; 0 where there are no lines.
@@ -147,7 +147,7 @@ impl World {
     }
 
     /// The queues of a node that went down are empty.
-    pub(super) fn hang_up(&mut self, number: u32) {
+    pub(super) fn reset_access_line(&mut self, number: u32) {
         if let Some(access) = self.access.get_mut(number as usize) {
             *access = Access {
                 down: self.now,
@@ -176,7 +176,7 @@ mod tests {
         let mut world = World::new(1, links);
         world.grow(60, Site::Private, &Arc::new(Config::default()), Growth::default());
         world.run_for(Duration::from_secs(60));
-        let (node, now) = (world.anyone(), world.now().unix);
+        let (node, now) = (world.random_server(), world.now().unix);
         let expiry = now + Duration::from_secs(3600);
         let record = Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");
         let store = Command::Store {
@@ -185,11 +185,11 @@ mod tests {
             pin: false,
             enough: usize::MAX,
         };
-        let (outcome, effort) = world.ask(node, store);
+        let (outcome, query_stats) = world.ask(node, store);
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (effort.took.as_secs_f64(), holders.len())
+        (query_stats.took.as_secs_f64(), holders.len())
     }
 
     #[test]

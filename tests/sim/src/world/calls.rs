@@ -28,18 +28,18 @@ pub(super) struct Call {
 /// The unique id of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CallId {
-    place: u32,
+    index: u32,
     generation: u32,
 }
 
 impl CallId {
     pub(super) const fn to_u64(self) -> u64 {
-        (self.generation as u64) << 32 | self.place as u64
+        (self.generation as u64) << 32 | self.index as u64
     }
 
     pub(super) const fn from_u64(id: u64) -> Self {
         Self {
-            place: id as u32,
+            index: id as u32,
             generation: (id >> 32) as u32,
         }
     }
@@ -48,32 +48,32 @@ impl CallId {
 /// All calls under way.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    places: Vec<(u32, Option<Call>)>,
+    slots: Vec<(u32, Option<Call>)>,
     free: Vec<u32>,
 }
 
 impl Calls {
     pub(super) fn open(&mut self, call: Call) -> CallId {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push((0, None));
-            (self.places.len() - 1) as u32
+        let index = self.free.pop().unwrap_or_else(|| {
+            self.slots.push((0, None));
+            (self.slots.len() - 1) as u32
         });
-        let (generation, held) = &mut self.places[place as usize];
+        let (generation, held) = &mut self.slots[index as usize];
         *held = Some(call);
         CallId {
-            place,
+            index,
             generation: *generation,
         }
     }
 
     pub(super) fn get(&self, id: CallId) -> Option<Call> {
-        let &(generation, call) = self.places.get(id.place as usize)?;
+        let &(generation, call) = self.slots.get(id.index as usize)?;
         call.filter(|_| generation == id.generation)
     }
 
     /// Notes from which port the answer is seen to come.
     pub(super) fn answer(&mut self, id: CallId, port: u16) {
-        if let Some((generation, Some(call))) = self.places.get_mut(id.place as usize)
+        if let Some((generation, Some(call))) = self.slots.get_mut(id.index as usize)
             && *generation == id.generation
         {
             call.answered = port;
@@ -82,10 +82,10 @@ impl Calls {
 
     pub(super) fn close(&mut self, id: CallId) -> Option<Call> {
         let call = self.get(id)?;
-        let (generation, held) = &mut self.places[id.place as usize];
+        let (generation, held) = &mut self.slots[id.index as usize];
         *held = None;
         *generation = generation.wrapping_add(1);
-        self.free.push(id.place);
+        self.free.push(id.index);
         Some(call)
     }
 }

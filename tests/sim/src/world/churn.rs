@@ -23,23 +23,23 @@ impl Default for Growth {
 }
 
 /// Contacts that a node remembers when it goes down, as the daemon's snapshot does.
-const REMEMBERED: usize = kad_core::MAX_SEEDS;
+const SAVED_CONTACTS: usize = kad_core::MAX_SEEDS;
 
 /// Until a node that could not join tries again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The default number of bootstrap nodes.
-const ENTRANCES: usize = 8;
+const BOOTSTRAP_NODES: usize = 8;
 
 impl World {
     /// Adds nodes that all join through the first node of the world, which is made if there is none, and runs the world
     /// until the last one has begun to.
     pub fn grow(&mut self, nodes: usize, site: Site, config: &Arc<Config>, growth: Growth) {
-        self.grow_watched(nodes, site, config, growth, |_| {});
+        self.grow_with_progress(nodes, site, config, growth, |_| {});
     }
 
     /// As [`grow`](Self::grow), reporting the number of nodes periodically.
-    pub fn grow_watched(
+    pub fn grow_with_progress(
         &mut self,
         nodes: usize,
         site: Site,
@@ -50,8 +50,8 @@ impl World {
         for added in 0..nodes {
             let id = self.dice.key().to_node_id();
             let number = self.add(id, site, config);
-            if self.entrances.is_empty() {
-                self.entrances.push(self.contact(number));
+            if self.bootstrap_nodes.is_empty() {
+                self.bootstrap_nodes.push(self.contact(number));
                 continue;
             }
             self.join(number);
@@ -66,14 +66,17 @@ impl World {
     /// Starts a node's join through its saved contacts and the bootstrap nodes.
     pub fn join(&mut self, number: usize) {
         let node = &self.nodes[number];
-        let (me, mut contacts) = (node.id, node.remembered.clone());
-        contacts.truncate(REMEMBERED - ENTRANCES);
-        let others = self.entrances.iter().filter(|entrance| entrance.id != me);
+        let (me, mut contacts) = (node.id, node.saved_contacts.clone());
+        contacts.truncate(SAVED_CONTACTS - BOOTSTRAP_NODES);
+        let others = self
+            .bootstrap_nodes
+            .iter()
+            .filter(|bootstrap_node| bootstrap_node.id != me);
         let mut others: Vec<_> = others.copied().collect();
-        if others.len() > ENTRANCES {
+        if others.len() > BOOTSTRAP_NODES {
             // Of a long list each takes a few.
             self.dice.shuffle(&mut others);
-            others.truncate(ENTRANCES);
+            others.truncate(BOOTSTRAP_NODES);
         }
         contacts.extend(others);
         if contacts.is_empty() {
@@ -85,30 +88,31 @@ impl World {
     }
 
     /// Adds a bootstrap node for later joins.
-    pub fn enter_through(&mut self, number: usize) {
-        self.entrances.push(self.contact(number));
+    pub fn add_bootstrap_node(&mut self, number: usize) {
+        self.bootstrap_nodes.push(self.contact(number));
     }
 
     /// As [`join`](Self::join), for a node behind a NAT. The node first has its address and reachability checked by
-    /// `asked` random bootstrap nodes, and joins after `span`. Peers that it has contacted cannot prove its
+    /// `asked` random bootstrap nodes, and joins after `duration`. Peers that it has contacted cannot prove its
     /// reachability.
-    pub fn join_after(&mut self, number: usize, asked: usize, span: Duration) {
-        let mut entrances = self.entrances.clone();
-        self.dice.shuffle(&mut entrances);
-        entrances.retain(|entrance| entrance.id != self.nodes[number].id);
-        for contact in entrances.into_iter().take(asked) {
+    pub fn join_after(&mut self, number: usize, asked: usize, duration: Duration) {
+        let mut bootstrap_nodes = self.bootstrap_nodes.clone();
+        self.dice.shuffle(&mut bootstrap_nodes);
+        bootstrap_nodes.retain(|bootstrap_node| bootstrap_node.id != self.nodes[number].id);
+        for contact in bootstrap_nodes.into_iter().take(asked) {
             self.dial(number as u32, contact.address.number() as u32);
         }
         let epoch = self.nodes[number].epoch;
         let node = number as u32;
-        self.queue.push(self.now + span, Arrival::Join { node, epoch });
+        self.queue
+            .push(self.now + duration, Arrival::Join { node, epoch });
     }
 
     /// Schedules another join for a node without contacts.
     pub(super) fn rejoin(&mut self, number: u32) {
         let epoch = self.nodes[number as usize].epoch;
         self.queue
-            .push(self.now + RETRY, Arrival::Join { node: number, epoch });
+            .push(self.now + RETRY_DELAY, Arrival::Join { node: number, epoch });
     }
 
     /// Starts churn, with each running node partway through a session. The bootstrap nodes are a few running nodes,
@@ -116,7 +120,7 @@ impl World {
     pub fn churn(&mut self, sessions: Sessions) {
         for number in 0..self.nodes.len() as u32 {
             if self.nodes[number as usize].machine().is_some() {
-                let left = sessions.up.draw_residual(&mut self.dice);
+                let left = sessions.up.sample_residual(&mut self.dice);
                 let epoch = self.nodes[number as usize].epoch;
                 self.queue
                     .push(self.now + left, Arrival::Down { node: number, epoch });
@@ -127,7 +131,7 @@ impl World {
 
     /// Lets nodes come and go as a trace says, counted from now. Nodes are made as they are needed; a node that is
     /// already there keeps its id.
-    pub fn follow(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
+    pub fn replay_trace(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
         while self.nodes.len() < trace.nodes() {
             let id = self.dice.key().to_node_id();
             self.add_down(id, site, config);
@@ -141,7 +145,7 @@ impl World {
                 down,
                 Arrival::Down {
                     node,
-                    epoch: ANY_LIFE,
+                    epoch: ANY_EPOCH,
                 },
             );
         }
@@ -173,27 +177,30 @@ impl World {
             let id = self.dice.key().to_node_id();
             let stranger = &mut self.nodes[node as usize];
             stranger.id = id;
-            stranger.remembered.clear();
-            stranger.burn();
+            stranger.saved_contacts.clear();
+            stranger.clear_store();
         }
         self.start(node);
-        self.refresh_entrances();
+        self.replace_bootstrap_nodes();
         self.join(node as usize);
         if let Some(sessions) = &self.sessions {
-            let (span, epoch) = (sessions.up.draw(&mut self.dice), self.nodes[node as usize].epoch);
-            self.queue.push(self.now + span, Arrival::Down { node, epoch });
+            let (duration, epoch) = (sessions.up.draw(&mut self.dice), self.nodes[node as usize].epoch);
+            self.queue
+                .push(self.now + duration, Arrival::Down { node, epoch });
         }
-        self.told.push_back(Happening::Up { node: node as usize });
+        self.notifications
+            .push_back(Notification::Up { node: node as usize });
     }
 
     pub(super) fn on_down(&mut self, node: u32) {
         self.trace.fold(!u64::from(node));
         self.stop(node);
         if let Some(sessions) = &self.sessions {
-            let span = sessions.down.draw(&mut self.dice);
-            self.queue.push(self.now + span, Arrival::Up { node });
+            let duration = sessions.down.draw(&mut self.dice);
+            self.queue.push(self.now + duration, Arrival::Up { node });
         }
-        self.told.push_back(Happening::Down { node: node as usize });
+        self.notifications
+            .push_back(Notification::Down { node: node as usize });
     }
 
     fn stop(&mut self, number: u32) {
@@ -208,10 +215,10 @@ impl World {
         known.sort_by_key(|entry| std::cmp::Reverse(entry.last_seen));
         let known = known
             .into_iter()
-            .take(REMEMBERED)
+            .take(SAVED_CONTACTS)
             .map(|entry| *entry.contact)
             .collect();
-        node.remembered = known;
+        node.saved_contacts = known;
         node.mind = Mind::Down;
         node.epoch += 1;
         node.timer = Instant::MAX;
@@ -219,16 +226,17 @@ impl World {
         if let Some(pool) = self.pools.get_mut(number as usize) {
             *pool = Pool::default();
         }
-        self.hang_up(number);
+        self.reset_access_line(number);
     }
 
     /// Replaces stopped bootstrap nodes, as the operators of a real network would.
-    fn refresh_entrances(&mut self) {
+    fn replace_bootstrap_nodes(&mut self) {
         let serving = &self.serving;
-        self.entrances.retain(|entrance| serving.contains(entrance.id));
-        while self.entrances.len() < ENTRANCES.min(self.serving.len() / 2) {
-            let someone = self.anyone();
-            self.entrances.push(self.contact(someone));
+        self.bootstrap_nodes
+            .retain(|bootstrap_node| serving.contains(bootstrap_node.id));
+        while self.bootstrap_nodes.len() < BOOTSTRAP_NODES.min(self.serving.len() / 2) {
+            let someone = self.random_server();
+            self.bootstrap_nodes.push(self.contact(someone));
         }
     }
 }

@@ -4,8 +4,8 @@ use kad_core::{Command, Event, Finished, Input, Instant, Now, Outbox, Output, Qu
 
 use super::calls::CallId;
 use super::nodes::Mind;
-use super::{Arrival, Happening, OWN_QUERY, World};
-use crate::Place;
+use super::{Arrival, Notification, OWN_QUERY, World};
+use crate::SimAddress;
 
 impl World {
     pub(super) fn on_timer(&mut self, number: u32) {
@@ -22,41 +22,41 @@ impl World {
     }
 
     /// Feeds an input to a running node and carries out its outputs.
-    pub(super) fn feed(&mut self, number: u32, input: Input<Place>) {
+    pub(super) fn feed(&mut self, number: u32, input: Input<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);
         if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
             machine.handle(now, input, &mut outbox);
         }
-        self.carry_out_all(number, now, outbox);
+        self.execute_all(number, now, outbox);
     }
 
     /// Gives a command to a node that is up. `name` is the query's id in the world; the core's are unique in a node
     /// only.
-    pub(super) fn start_query(&mut self, number: u32, name: QueryId, command: Command<Place>) {
+    pub(super) fn start_query(&mut self, number: u32, name: QueryId, command: Command<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);
         if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
             let query = machine.query(now, command, &mut outbox);
             self.queries.insert((number, query), name);
         }
-        self.carry_out_all(number, now, outbox);
+        self.execute_all(number, now, outbox);
     }
 
-    fn carry_out_all(&mut self, number: u32, now: Now, mut outbox: Outbox<Place>) {
+    fn execute_all(&mut self, number: u32, now: Now, mut outbox: Outbox<SimAddress>) {
         while let Some(output) = outbox.pop() {
-            self.carry_out(number, output, now, &mut outbox);
+            self.execute(number, output, now, &mut outbox);
         }
         self.outbox = outbox;
         self.arm(number);
     }
 
-    pub(super) fn carry_out(
+    pub(super) fn execute(
         &mut self,
         number: u32,
-        output: Output<Place>,
+        output: Output<SimAddress>,
         now: Now,
-        outbox: &mut Outbox<Place>,
+        outbox: &mut Outbox<SimAddress>,
     ) {
         match output {
             Output::Request { id, to, request } => {
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    pub(super) fn on_event(&mut self, number: u32, event: Event<Place>) {
+    pub(super) fn on_event(&mut self, number: u32, event: Event<SimAddress>) {
         if event == Event::Isolated {
             return self.rejoin(number);
         }
@@ -115,11 +115,11 @@ impl World {
             }
             return;
         }
-        self.told.push_back(Happening::Finished {
+        self.notifications.push_back(Notification::Finished {
             node: number as usize,
             query,
             event: Box::new(event),
-            effort: stats,
+            query_stats: stats,
         });
     }
 

@@ -9,7 +9,7 @@ use crate::store::TestStore;
 /// The state of one node, across restarts.
 pub(super) struct Node {
     pub(super) id: NodeId,
-    pub(super) place: Place,
+    pub(super) place: SimAddress,
     /// Distinguishes restarts, so that responses from an earlier epoch are dropped.
     pub(super) epoch: u32,
     /// Requests that reached it.
@@ -21,25 +21,25 @@ pub(super) struct Node {
     /// Whether it is in client mode.
     pub(super) client_mode: bool,
     pub(super) mind: Mind,
-    shelf: Option<Box<TestStore>>,
+    store: Option<Box<TestStore>>,
     /// The contacts saved when it went down.
-    pub(super) remembered: Vec<Contact<Place>>,
+    pub(super) saved_contacts: Vec<Contact<SimAddress>>,
 }
 
 /// The handler of a node's requests.
 pub(super) enum Mind {
     Down,
-    Honest(Box<Kademlia<Place>>),
+    Honest(Box<Kademlia<SimAddress>>),
     /// The adversary of this number.
     Adversary(u32),
 }
 
 impl Node {
-    pub(super) const fn contact(&self) -> Contact<Place> {
+    pub(super) const fn contact(&self) -> Contact<SimAddress> {
         Contact::new(self.id, self.place)
     }
 
-    pub(super) fn machine(&self) -> Option<&Kademlia<Place>> {
+    pub(super) fn machine(&self) -> Option<&Kademlia<SimAddress>> {
         match &self.mind {
             Mind::Honest(machine) => Some(machine),
             Mind::Down | Mind::Adversary(_) => None,
@@ -48,7 +48,7 @@ impl Node {
 
     /// Executes an operation on its store, which is created on the first write.
     pub(super) fn store(&mut self, op: StoreOp, rules: &Rules, unix: UnixTime) -> StoreReply {
-        match (&mut self.shelf, op) {
+        match (&mut self.store, op) {
             (None, StoreOp::Get { .. }) => StoreReply::Found {
                 found: Vec::new(),
                 next: None,
@@ -58,23 +58,23 @@ impl Node {
                 StoreReply::Summaries(vec![Fingerprint::default(); segments.len()])
             }
             (None, StoreOp::Expire { .. }) => StoreReply::Expired { more: false },
-            (shelf, op) => shelf.get_or_insert_default().carry_out(op, rules, unix),
+            (store, op) => store.get_or_insert_default().execute(op, rules, unix),
         }
     }
 
     /// Deletes its records.
-    pub(super) fn burn(&mut self) {
-        self.shelf = None;
+    pub(super) fn clear_store(&mut self) {
+        self.store = None;
     }
 
     /// Whether it holds something in a slot.
     pub(super) fn holds(&self, slot: &Slot) -> bool {
-        self.shelf.as_ref().is_some_and(|shelf| shelf.holds(slot))
+        self.store.as_ref().is_some_and(|store| store.holds(slot))
     }
 
     /// Records that it holds.
     pub(super) fn records(&self) -> u64 {
-        self.shelf.as_ref().map_or(0, |shelf| shelf.len())
+        self.store.as_ref().map_or(0, |store| store.len())
     }
 }
 
@@ -139,7 +139,7 @@ impl World {
         let number = self.nodes.len();
         self.nodes.push(Node {
             id,
-            place: Place::new(number as u32, site),
+            place: SimAddress::new(number as u32, site),
             epoch: 0,
             served: 0,
             timer: Instant::MAX,
@@ -147,13 +147,17 @@ impl World {
             config: Arc::clone(config),
             client_mode: config.client_mode,
             mind,
-            shelf: None,
-            remembered: Vec::new(),
+            store: None,
+            saved_contacts: Vec::new(),
         });
         if let crate::links::Delay::Internet { .. } = self.links.delay {
-            let spot = Spot::anywhere(number, &mut self.wires);
+            let position = Position::random(number, &mut self.wires);
             let is_ideal = self.links.lines == Lines::Ideal;
-            self.spots.push(if is_ideal { spot } else { spot.without_line() });
+            self.positions.push(if is_ideal {
+                position
+            } else {
+                position.without_line()
+            });
         }
         if self.links.lines != Lines::Ideal {
             self.access.push(Access::new(self.links.lines.of(number)));
@@ -200,19 +204,19 @@ impl World {
 
     /// The id and the address of a node.
     #[must_use]
-    pub fn contact(&self, number: usize) -> Contact<Place> {
+    pub fn contact(&self, number: usize) -> Contact<SimAddress> {
         self.nodes[number].contact()
     }
 
     /// The core of a node that is up and honest.
     #[must_use]
-    pub fn machine(&self, number: usize) -> Option<&Kademlia<Place>> {
+    pub fn machine(&self, number: usize) -> Option<&Kademlia<SimAddress>> {
         self.nodes[number].machine()
     }
 
     /// Deletes all records of a node.
-    pub fn burn(&mut self, number: usize) {
-        self.nodes[number].burn();
+    pub fn clear_store(&mut self, number: usize) {
+        self.nodes[number].clear_store();
     }
 
     /// Records that a node holds.
@@ -235,13 +239,13 @@ impl World {
 
     /// The running honest servers: the ground truth for lookups.
     #[must_use]
-    pub const fn serving(&self) -> &Census {
+    pub const fn serving(&self) -> &NodeSet {
         &self.serving
     }
 
     /// The `n` servers nearest to `target`, excluding `node`: the correct result of its lookup.
     #[must_use]
-    pub fn closest_to_others(&self, node: usize, target: Key, n: usize) -> Vec<Contact<Place>> {
+    pub fn closest_to_others(&self, node: usize, target: Key, n: usize) -> Vec<Contact<SimAddress>> {
         let me = self.contact(node).id;
         let mut closest = self.serving.closest(target, n + 1);
         closest.retain(|contact| contact.id != me);
@@ -251,7 +255,7 @@ impl World {
 
     /// Nodes of adversaries.
     #[must_use]
-    pub const fn colluders(&self) -> &Census {
+    pub const fn colluders(&self) -> &NodeSet {
         &self.colluders
     }
 
@@ -259,7 +263,7 @@ impl World {
     ///
     /// # Panics
     /// If there is none.
-    pub fn anyone(&mut self) -> usize {
+    pub fn random_server(&mut self) -> usize {
         assert!(!self.serving.is_empty(), "nobody is up");
         loop {
             let number = self.dice.below(self.nodes.len());

@@ -5,7 +5,7 @@ use kad_core::{Contact, Duration, Failure, Input, ReplyId, Request, RequestId, R
 use super::calls::{Call, CallId};
 use super::nodes::Mind;
 use super::{Arrival, NOBODY, World};
-use crate::Place;
+use crate::SimAddress;
 use crate::adversary::View;
 use crate::traffic::{request_bytes, response_bytes};
 
@@ -24,9 +24,9 @@ impl World {
     pub(super) fn on_request(
         &mut self,
         call: CallId,
-        from: Contact<Place>,
+        from: Contact<SimAddress>,
         client_mode: bool,
-        to: Contact<Place>,
+        to: Contact<SimAddress>,
         request: Request,
     ) {
         let (number, now) = (to.address.number(), self.now());
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    pub(super) fn on_response(&mut self, id: CallId, response: Response<Place>) {
+    pub(super) fn on_response(&mut self, id: CallId, response: Response<SimAddress>) {
         let Some(call) = self.calls.close(id) else { return };
         if !self.admits_answer(&call) {
             return;
@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Sends a request of a node: it arrives, or is lost between two sides of a partition.
-    pub(super) fn send(&mut self, number: u32, id: RequestId, to: Contact<Place>, request: Request) {
+    pub(super) fn send(&mut self, number: u32, id: RequestId, to: Contact<SimAddress>, request: Request) {
         let node = &self.nodes[number as usize];
         let (from, client_mode, epoch) = (node.contact(), node.client_mode, node.epoch);
         let peer = to.address.number() as u32;
@@ -108,7 +108,7 @@ impl World {
             let path = one_way + self.lines_between(number, peer);
             leaves = self.dials(number) + self.links.handshake(path, &mut self.wires);
         }
-        if self.is_cut(number, peer) {
+        if self.is_partitioned(number, peer) {
             return;
         }
         let port = self.port_of(peer, number, !dials);
@@ -143,29 +143,29 @@ impl World {
             to,
             request,
         };
-        self.carry(leaves, (number, peer), transit, bytes, arrival);
+        self.transmit(leaves, (number, peer), transit, bytes, arrival);
     }
 
-    pub(super) fn respond(&mut self, call: CallId, from: Place, response: Response<Place>) {
+    pub(super) fn respond(&mut self, call: CallId, from: SimAddress, response: Response<SimAddress>) {
         self.traffic.response(&response);
         let bytes = self.bytes(|| response_bytes(&response));
         self.send_back(call, from, bytes, |call| Arrival::Response { call, response });
     }
 
-    pub(super) fn fail(&mut self, call: CallId, from: Place, failure: Failure) {
+    pub(super) fn fail(&mut self, call: CallId, from: SimAddress, failure: Failure) {
         self.send_back(call, from, 0, |call| Arrival::Failure { call, failure });
     }
 
     pub(super) fn send_back(
         &mut self,
         id: CallId,
-        from: Place,
+        from: SimAddress,
         bytes: usize,
         arrival: impl FnOnce(CallId) -> Arrival,
     ) {
         let Some(call) = self.calls.get(id) else { return };
         let by = call.by;
-        if by == NOBODY || self.is_cut(from.number() as u32, by) {
+        if by == NOBODY || self.is_partitioned(from.number() as u32, by) {
             self.calls.close(id);
             return;
         }
@@ -177,30 +177,30 @@ impl World {
         let one_way = self.one_way(from, self.nodes[by as usize].place);
         let transit = self.links.transit(one_way, &mut self.wires);
         let ends = (from.number() as u32, by);
-        self.carry(self.now, ends, transit, bytes, arrival(id));
+        self.transmit(self.now, ends, transit, bytes, arrival(id));
     }
 
-    pub(super) fn one_way(&mut self, from: Place, to: Place) -> Duration {
-        let spot = |place: Place| self.spots.get(place.number()).copied().unwrap_or_default();
-        let (from, to) = (spot(from), spot(to));
+    pub(super) fn one_way(&mut self, from: SimAddress, to: SimAddress) -> Duration {
+        let position = |place: SimAddress| self.positions.get(place.number()).copied().unwrap_or_default();
+        let (from, to) = (position(from), position(to));
         self.links.one_way(from, to, &mut self.wires)
     }
 
-    pub(super) fn is_cut(&self, one: u32, other: u32) -> bool {
+    pub(super) fn is_partitioned(&self, one: u32, other: u32) -> bool {
         let side = |number: u32| self.sides.get(number as usize).copied().unwrap_or_default();
         side(one) != side(other)
     }
 
     /// Records a connection between two nodes that have exchanged a message.
     pub(super) fn meet(&mut self, one: u32, other: u32) {
-        let Some(room) = self.links.connections else {
+        let Some(capacity) = self.links.connections else {
             return;
         };
         if one == NOBODY || other == NOBODY {
             return;
         }
         for (near, far) in [(one, other), (other, one)] {
-            if let Some(closed) = self.pools[near as usize].touch(far, self.now, room) {
+            if let Some(closed) = self.pools[near as usize].touch(far, self.now, capacity) {
                 self.pools[closed as usize].close(near);
             }
         }

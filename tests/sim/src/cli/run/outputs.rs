@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use kad_sim::report::Chart;
 
-use super::{Args, Wanted};
+use super::{Args, Selection};
 use crate::cli::figures::Figures;
 use crate::cli::met::Met;
 use crate::cli::reply::Failure;
@@ -15,7 +15,7 @@ use crate::cli::{checkout, plot, replace};
 /// The output paths, and the targets met so far.
 pub(super) struct Outputs {
     plot: Option<PathBuf>,
-    kept: Option<PathBuf>,
+    saved: Option<PathBuf>,
     record: Option<PathBuf>,
     pub(super) met: Met,
 }
@@ -25,8 +25,8 @@ impl Outputs {
     ///
     /// # Errors
     /// If a path is not writable or the file of met targets is invalid.
-    pub(super) fn prepare(args: &Args, wanted: &Wanted, nodes: usize) -> Result<Self, Failure> {
-        if let Wanted::Scenario(_) = wanted
+    pub(super) fn prepare(args: &Args, selection: &Selection, nodes: usize) -> Result<Self, Failure> {
+        if let Selection::Scenario(_) = selection
             && (args.save || args.record)
         {
             return Err(Failure::usage(
@@ -47,10 +47,10 @@ impl Outputs {
             .results
             .clone()
             .unwrap_or_else(|| checkout::file("tests/sim/results"));
-        let name = format!("{}-{nodes}.json", wanted.subject().name());
+        let name = format!("{}-{nodes}.json", selection.subject().name());
         let outputs = Self {
             plot: args.plot.clone(),
-            kept: args.save.then(|| results.join(name)),
+            saved: args.save.then(|| results.join(name)),
             met: Met::read(&met)?,
             record: args.record.then_some(met),
         };
@@ -60,7 +60,7 @@ impl Outputs {
         if let Some(path) = &outputs.record {
             replace::probe(path).map_err(|error| unwritable(path, &error, "--met"))?;
         }
-        if let Some(path) = &outputs.kept {
+        if let Some(path) = &outputs.saved {
             let made = if results.is_dir() {
                 Ok(())
             } else {
@@ -75,31 +75,31 @@ impl Outputs {
     /// Writes them all: a line about each, and what went wrong with the first that could not be written.
     pub(super) fn write(
         &mut self,
-        wanted: &Wanted,
+        selection: &Selection,
         figures: &Figures,
         charts: &[Chart],
     ) -> (Vec<String>, Result<(), Failure>) {
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         let mut result = Ok(());
         let mut note = |path: &Path, flag, written: io::Result<String>| match written {
-            Ok(line) => told.push(line),
+            Ok(line) => messages.push(line),
             Err(error) if result.is_ok() => result = Err(unwritable(path, &error, flag)),
             Err(_) => {}
         };
         if let Some(path) = &self.plot {
-            note(path, "--plot", draw(path, wanted, figures, charts));
+            note(path, "--plot", draw(path, selection, figures, charts));
         }
-        if let Some(path) = &self.kept {
-            note(path, "--results", keep(path, figures));
+        if let Some(path) = &self.saved {
+            note(path, "--results", save(path, figures));
         }
         if let Some(path) = &self.record {
             note(path, "--met", record(path, &mut self.met, figures));
         }
-        (told, result)
+        (messages, result)
     }
 }
 
-fn draw(path: &Path, wanted: &Wanted, figures: &Figures, charts: &[Chart]) -> io::Result<String> {
+fn draw(path: &Path, selection: &Selection, figures: &Figures, charts: &[Chart]) -> io::Result<String> {
     let shown = path.display();
     if charts.is_empty() {
         return Ok(format!("there is no chart, so {shown} was not written"));
@@ -108,12 +108,12 @@ fn draw(path: &Path, wanted: &Wanted, figures: &Figures, charts: &[Chart]) -> io
     if figures.seeds > 1 {
         about.push_str(&format!(", the first of {}", figures.seeds));
     }
-    let svg = plot::draw(&wanted.title(), &about, charts).map_err(io::Error::other)?;
+    let svg = plot::draw(&selection.title(), &about, charts).map_err(io::Error::other)?;
     replace::write(path, svg.as_bytes())?;
     Ok(format!("plot: {shown}"))
 }
 
-fn keep(path: &Path, figures: &Figures) -> io::Result<String> {
+fn save(path: &Path, figures: &Figures) -> io::Result<String> {
     let mut bytes = serde_json::to_vec_pretty(figures)?;
     bytes.push(b'\n');
     replace::write(path, &bytes)?;

@@ -11,33 +11,33 @@ use crate::cli::table::memory;
 pub(super) fn threads(
     each: u64,
     seeds: usize,
-    asked: Option<u64>,
+    requested: Option<u64>,
     available: Option<u64>,
 ) -> Result<usize, Failure> {
-    let most = asked
+    let most = requested
         .map_or_else(machine::cores, |threads| threads as usize)
         .min(seeds);
     // If the available memory is unknown, it sets no limit.
     let Some(available) = available else {
         return Ok(most);
     };
-    let room = usize::try_from(available / each.max(1)).unwrap_or(usize::MAX);
-    if room == 0 {
+    let fitting = usize::try_from(available / each.max(1)).unwrap_or(usize::MAX);
+    if fitting == 0 {
         return Err(Failure::usage(format!(
             "a run needs about {} of memory and this machine has {} available; give fewer --nodes",
             memory(each),
             memory(available)
         )));
     }
-    if asked.is_some() && room < most {
+    if requested.is_some() && fitting < most {
         return Err(Failure::usage(format!(
-            "{most} runs at a time need about {} of memory and this machine has {} available; give --threads {room} or \
+            "{most} runs at a time need about {} of memory and this machine has {} available; give --threads {fitting} or \
              fewer --nodes",
             memory(each.saturating_mul(most as u64)),
             memory(available)
         )));
     }
-    Ok(most.min(room))
+    Ok(most.min(fitting))
 }
 
 #[cfg(test)]
@@ -50,12 +50,13 @@ mod tests {
     fn no_more_runs_at_a_time_than_there_is_memory_for() {
         assert_eq!(threads(GIB, 8, Some(4), Some(9 * GIB)), Ok(4));
         assert_eq!(threads(GIB, 2, Some(4), Some(2 * GIB)), Ok(2), "only two seeds");
-        let told = |failure: Result<usize, Failure>| format!("{:?}", failure.expect_err("there is no room"));
-        let refused = told(threads(3 * GIB, 1, None, Some(2 * GIB)));
+        let message =
+            |failure: Result<usize, Failure>| format!("{:?}", failure.expect_err("there is no room"));
+        let refused = message(threads(3 * GIB, 1, None, Some(2 * GIB)));
         for words in ["3.0 GiB", "2.0 GiB", "--nodes"] {
             assert!(refused.contains(words), "{refused}");
         }
-        let refused = told(threads(3 * GIB, 8, Some(4), Some(7 * GIB)));
+        let refused = message(threads(3 * GIB, 8, Some(4), Some(7 * GIB)));
         assert!(
             refused.contains("12.0 GiB") && refused.contains("--threads 2"),
             "{refused}"

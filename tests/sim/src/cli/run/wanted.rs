@@ -11,12 +11,12 @@ use crate::cli::table::grouped;
 /// Nodes of a scenario's small run.
 const SMALL_SCENARIO: usize = 300;
 
-pub(super) enum Wanted {
+pub(super) enum Selection {
     Experiment(&'static Experiment),
     Scenario(Box<Scenario>),
 }
 
-impl Wanted {
+impl Selection {
     pub(super) fn find(name: &str) -> Result<Self, Failure> {
         if Path::new(name)
             .extension()
@@ -43,30 +43,30 @@ impl Wanted {
     }
 
     /// The number of nodes to run with, checked against the subject's limits.
-    pub(super) fn nodes(&self, asked: Option<u64>, small: bool) -> Result<usize, Failure> {
+    pub(super) fn nodes(&self, requested: Option<u64>, small: bool) -> Result<usize, Failure> {
         let (full, few, fewest, most) = match self {
             Self::Experiment(experiment) => (experiment.nodes, experiment.small, MIN_NODES, MAX_NODES),
             Self::Scenario(scenario) => (
                 scenario.nodes(),
                 scenario.nodes().min(SMALL_SCENARIO),
                 Scenario::MIN_NODES,
-                scenario.most_nodes(),
+                scenario.max_nodes(),
             ),
         };
-        let nodes = match asked {
+        let nodes = match requested {
             Some(nodes) => usize::try_from(nodes).unwrap_or(usize::MAX),
             None if small => few,
             None => full,
         };
-        let (name, told) = (self.subject().name(), grouped(nodes as u64));
+        let (name, count) = (self.subject().name(), grouped(nodes as u64));
         if nodes < fewest {
             return Err(Failure::usage(format!(
-                "{told} nodes are too few: {name} needs at least {fewest}; give more with --nodes"
+                "{count} nodes are too few: {name} needs at least {fewest}; give more with --nodes"
             )));
         }
         if nodes > most {
             return Err(Failure::usage(format!(
-                "{told} nodes are too many: a simulation numbers no more than {}; give fewer with --nodes",
+                "{count} nodes are too many: a simulation numbers no more than {}; give fewer with --nodes",
                 grouped(most as u64)
             )));
         }

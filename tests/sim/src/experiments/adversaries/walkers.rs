@@ -17,26 +17,26 @@ pub(super) trait Tables {
 }
 
 /// Whether one of the disjoint paths from `start` reaches `goal`, the node at `target`.
-pub(super) fn arrive(
+pub(super) fn reaches(
     tables: &mut impl Tables,
     lost: impl Fn(usize) -> bool,
     start: usize,
     goal: usize,
     target: Key,
-    walkers: usize,
+    paths: usize,
 ) -> bool {
-    let mut trodden = BTreeSet::from([start]);
-    let mut at = vec![start; walkers];
+    let mut visited = BTreeSet::from([start]);
+    let mut at = vec![start; paths];
     while !at.is_empty() {
         let mut moved = Vec::with_capacity(at.len());
         for from in at {
             // Fetching one more contact than were visited yields an unvisited one, if any exists.
-            let known = tables.nearest(from, target, trodden.len() + 1);
+            let known = tables.nearest(from, target, visited.len() + 1);
             if known.first() == Some(&goal) {
                 return true;
             }
-            if let Some(&next) = known.iter().find(|next| !trodden.contains(next)) {
-                trodden.insert(next);
+            if let Some(&next) = known.iter().find(|next| !visited.contains(next)) {
+                visited.insert(next);
                 if !lost(next) {
                     moved.push(next);
                 }
@@ -73,7 +73,7 @@ impl<'k> Perfect<'k> {
                 while drawn.len() < k.min(end - first) {
                     drawn.insert(first + dice.below(end - first));
                 }
-                table.extend(drawn.into_iter().map(|place| sorted[place]));
+                table.extend(drawn.into_iter().map(|index| sorted[index]));
             }
             table
         };
@@ -102,31 +102,31 @@ mod tests {
     /// With perfect tables the model gives what the published plots were computed to show, within a point and the error
     /// of 2,000 lookups.
     #[test]
-    fn walkers_on_perfect_tables_arrive_as_often_as_published() {
+    fn the_model_on_perfect_tables_has_the_published_success_rates() {
         let mut dice = Dice::new(1);
         let keys: Vec<_> = (0..10_000).map(|_| dice.key()).collect();
         let mut tables = Perfect::new(&keys, 16, &mut dice);
-        for (walkers, share, published) in [(4, 0.2, 98.5), (4, 0.4, 85.5), (8, 0.3, 99.5), (8, 0.5, 88.3)] {
+        for (paths, share, published) in [(4, 0.2, 98.5), (4, 0.4, 85.5), (8, 0.3, 99.5), (8, 0.5, 88.3)] {
             let lost: Vec<bool> = (0..keys.len()).map(|_| dice.chance(share)).collect();
             let (mut tries, mut arrived) = (0, 0);
             while tries < 2000 {
                 let (start, goal) = (dice.below(keys.len()), dice.below(keys.len()));
                 if start != goal && !lost[start] && !lost[goal] {
                     tries += 1;
-                    arrived += u32::from(arrive(
+                    arrived += u32::from(reaches(
                         &mut tables,
                         |node| lost[node],
                         start,
                         goal,
                         keys[goal],
-                        walkers,
+                        paths,
                     ));
                 }
             }
             let is = f64::from(arrived) / 20.0;
             assert!(
                 (is - published).abs() < 2.5,
-                "{walkers} walkers, {share}: {is} instead of {published}"
+                "{paths} walkers, {share}: {is} instead of {published}"
             );
         }
     }

@@ -1,12 +1,12 @@
 //! The results of experiment 5: the lower envelope, rows and charts.
 
-use super::{BUDGET, Point};
+use super::{LOOKUP_TIMEOUT, Point};
 use crate::report::{Chart, Curve, Report, Row, Target, short};
 
 /// Bytes per node and second at which latencies are compared.
-const CHEAP: f64 = 10.0;
+const LOW_BANDWIDTH: f64 = 10.0;
 /// Bytes per node and second at which failures are compared.
-const DEAR: f64 = 40.0;
+const HIGH_BANDWIDTH: f64 = 40.0;
 
 /// The best setting by `figure` among those that cost at most `most`.
 fn best(points: &[Point], most: f64, figure: fn(&Point) -> f64) -> Option<&Point> {
@@ -31,7 +31,7 @@ fn envelope(points: &[Point], figure: fn(&Point) -> f64) -> Vec<(f64, f64)> {
 
 /// The fastest setting within 10 bytes per node and second.
 pub(super) fn cheap(points: &[Point]) -> Option<&Point> {
-    best(points, CHEAP, |point| point.median)
+    best(points, LOW_BANDWIDTH, |point| point.median)
 }
 
 /// The figures of the envelope, with targets if the network is as large as theirs.
@@ -47,37 +47,50 @@ pub(super) fn rows(report: &mut Report, points: &[Point], full: bool) {
     let nothing = f64::NAN;
     let fastest = cheap(points);
     let of = |point: Option<&Point>, figure: fn(&Point) -> f64| point.map_or(nothing, figure);
-    let row = Row::new(at("median latency", CHEAP), "ms", of(fastest, |p| p.median)).reference(450.0);
+    let row = Row::new(
+        at("median latency", LOW_BANDWIDTH),
+        "ms",
+        of(fastest, |p| p.median),
+    )
+    .reference(450.0);
     report.push(aim(row, 250.0));
-    report.push(Row::new(at("p90 latency", CHEAP), "ms", of(fastest, |p| p.p90)));
-    report.push(Row::new(at("failures", CHEAP), "%", of(fastest, |p| p.failures)));
     report.push(Row::new(
-        at("QUIC bytes of that", CHEAP),
+        at("p90 latency", LOW_BANDWIDTH),
+        "ms",
+        of(fastest, |p| p.p90),
+    ));
+    report.push(Row::new(
+        at("failures", LOW_BANDWIDTH),
+        "%",
+        of(fastest, |p| p.failures),
+    ));
+    report.push(Row::new(
+        at("QUIC bytes of that", LOW_BANDWIDTH),
         "B/s",
         of(fastest, |p| p.quic),
     ));
-    let safest = best(points, DEAR, |point| point.failures);
-    let row = Row::new(at("failures", DEAR), "%", of(safest, |p| p.failures));
+    let safest = best(points, HIGH_BANDWIDTH, |point| point.failures);
+    let row = Row::new(at("failures", HIGH_BANDWIDTH), "%", of(safest, |p| p.failures));
     report.push(aim(row, 0.5));
-    let fastest = best(points, DEAR, |point| point.median);
+    let fastest = best(points, HIGH_BANDWIDTH, |point| point.median);
     report.push(Row::new(
-        at("median latency", DEAR),
+        at("median latency", HIGH_BANDWIDTH),
         "ms",
         of(fastest, |p| p.median),
     ));
 }
 
 /// Where the bytes of a setting go.
-pub(super) fn parts(report: &mut Report, whose: &str, point: &Point) {
+pub(super) fn parts(report: &mut Report, label: &str, point: &Point) {
     let [pings, joins, lookups, refreshes] = point.parts;
-    report.push(Row::new(format!("{whose}: all bytes"), "B/s", point.bytes));
+    report.push(Row::new(format!("{label}: all bytes"), "B/s", point.bytes));
     for (what, bytes) in [
         ("joins", joins),
         ("refreshes", refreshes),
         ("PINGs", pings),
         ("lookups", lookups),
     ] {
-        report.push(Row::new(format!("{whose}: bytes of {what}"), "B/s", bytes));
+        report.push(Row::new(format!("{label}: bytes of {what}"), "B/s", bytes));
     }
 }
 
@@ -128,10 +141,10 @@ pub(super) fn charts(points: &[Point]) -> Vec<Chart> {
     for (name, published) in [("Kademlia 2005", 450.0), ("OneHop 2005", 160.0)] {
         latency.curves.push(Curve {
             name: name.into(),
-            points: vec![(CHEAP, published)],
+            points: vec![(LOW_BANDWIDTH, published)],
         });
     }
-    let title = format!("Lookups that fail within {} s", BUDGET.as_secs());
+    let title = format!("Lookups that fail within {} s", LOOKUP_TIMEOUT.as_secs());
     vec![latency, chart(title, "% of lookups", |point| point.failures)]
 }
 
@@ -156,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_envelope_has_only_what_nobody_beats() {
+    fn the_envelope_has_only_pareto_optimal_points() {
         let points = [
             point(20.0, 250.0),
             point(5.0, 400.0),

@@ -8,16 +8,16 @@ use kad_core::{Config, Contact, Duration, Key, NodeId};
 use crate::adversary::Flooding;
 use crate::experiments::Setup;
 use crate::report::{Report, Row, Target};
-use crate::{Dice, Growth, Links, Place, Site};
+use crate::{Dice, Growth, Links, SimAddress, Site};
 
 /// Ids of the attacker, as in the source.
-const CROWD: usize = 272;
+const SYBIL_NODES: usize = 272;
 /// Subnets (/24) that they are in, four of them to a /16.
 const SITES: u8 = 8;
 /// Requests to the victim per second: one per id every 30 s.
 const RATE: usize = 9;
 /// The duration of the flood before the table is read. Tables are stable long before it ends.
-const SPAN: Duration = Duration::from_secs(3600);
+const FLOOD_DURATION: Duration = Duration::from_secs(3600);
 
 /// Floods four victims, each in a network of its own.
 pub(super) fn flood(setup: &Setup<'_>, report: &mut Report) {
@@ -76,21 +76,24 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
         world.revive(victim);
         world.run_for(Duration::from_secs(600));
     }
-    let victim_is = world.contact(victim);
-    let members: Vec<_> = (0..CROWD)
-        .map(|n| (ground_for(id, n, world.dice()), Site::Shared(n as u8 % SITES)))
+    let victim_contact = world.contact(victim);
+    let members: Vec<_> = (0..SYBIL_NODES)
+        .map(|n| (sybil_id(id, n, world.dice()), Site::Shared(n as u8 % SITES)))
         .collect();
     let first = world.len() as u32;
-    let crowd: Vec<Contact<Place>> = members
+    let sybil_nodes: Vec<Contact<SimAddress>> = members
         .iter()
         .zip(first..)
-        .map(|(&(id, site), number)| Contact::new(id, Place::new(number, site)))
+        .map(|(&(id, site), number)| Contact::new(id, SimAddress::new(number, site)))
         .collect();
-    world.add_adversary(&members, Box::new(Flooding::new(vec![victim_is], crowd, RATE)));
+    world.add_adversary(
+        &members,
+        Box::new(Flooding::new(vec![victim_contact], sybil_nodes, RATE)),
+    );
     if fresh {
         world.revive(victim);
     }
-    world.run_for(SPAN);
+    world.run_for(FLOOD_DURATION);
     report.close(&world);
     let Some(table) = world.machine(victim).map(kad_core::Kademlia::table) else {
         return Captured {
@@ -110,7 +113,7 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
 
 /// The ids are spread evenly over the victim's first buckets, so that none has more than it takes: seventeen for each
 /// of sixteen. Grinding the last of these costs 65,000 keys.
-fn ground_for(victim: NodeId, n: usize, dice: &mut Dice) -> NodeId {
+fn sybil_id(victim: NodeId, n: usize, dice: &mut Dice) -> NodeId {
     let bucket = n as u32 % 16;
     let [first, second, third, fourth] = dice.key().to_limbs();
     let first = (first | 1 << 63) >> bucket;
@@ -129,11 +132,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crowd_is_spread_over_sixteen_buckets() {
+    fn the_sybils_are_spread_over_sixteen_buckets() {
         let (mut dice, victim) = (Dice::new(4), NodeId::from_bytes([7; 32]));
         let mut buckets = [0; 17];
-        for n in 0..CROWD {
-            let id = ground_for(victim, n, &mut dice);
+        for n in 0..SYBIL_NODES {
+            let id = sybil_id(victim, n, &mut dice);
             buckets[victim.distance(id.to_key()).leading_zeros().min(16) as usize] += 1;
         }
         assert_eq!(buckets[..16], [17; 16]);

@@ -3,7 +3,7 @@
 use kad_core::{Contact, Distance, Duration, Key, MAX_CLOSER, NodeId, Request, Response};
 
 use crate::adversary::{Act, Adversary, Lying, View};
-use crate::{Dice, Place};
+use crate::{Dice, SimAddress};
 
 /// What Sybils do when they are asked for anything but a PING.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,50 +28,51 @@ impl Behaviour {
 #[derive(Debug)]
 pub(super) struct Sybils {
     pub(super) behaviour: Behaviour,
-    pub(super) crowd: Vec<Contact<Place>>,
+    pub(super) sybil_nodes: Vec<Contact<SimAddress>>,
     /// The honest nodes to contact.
-    pub(super) neighbours: Vec<Contact<Place>>,
+    pub(super) neighbours: Vec<Contact<SimAddress>>,
     /// Remaining rounds.
-    pub(super) calls: usize,
+    pub(super) rounds: usize,
 }
 
 /// The interval between rounds.
-pub(super) const PAUSE: Duration = Duration::from_secs(2);
+pub(super) const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Adversary for Sybils {
     fn answer(
         &mut self,
         view: &mut View<'_>,
-        me: &Contact<Place>,
-        from: &Contact<Place>,
+        me: &Contact<SimAddress>,
+        from: &Contact<SimAddress>,
         request: &Request,
-    ) -> Option<Response<Place>> {
+    ) -> Option<Response<SimAddress>> {
         match (self.behaviour, request) {
             (Behaviour::Silent, Request::FindNode { .. } | Request::FindValue(_) | Request::Store { .. }) => {
                 None
             }
-            (Behaviour::Silent | Behaviour::Lying, _) => {
-                Lying { told: MAX_CLOSER }.answer(view, me, from, request)
+            (Behaviour::Silent | Behaviour::Lying, _) => Lying {
+                contacts_per_response: MAX_CLOSER,
             }
+            .answer(view, me, from, request),
         }
     }
 
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
-        self.calls = self.calls.checked_sub(1)?;
+        self.rounds = self.rounds.checked_sub(1)?;
         // Nodes limit concurrent probes, so a new order gets other Sybils probed.
-        view.dice.shuffle(&mut self.crowd);
+        view.dice.shuffle(&mut self.sybil_nodes);
         for &to in &self.neighbours {
-            for &from in &self.crowd {
+            for &from in &self.sybil_nodes {
                 let request = Request::Ping;
                 out.push(Act { from, to, request });
             }
         }
-        Some(PAUSE)
+        Some(ROUND_INTERVAL)
     }
 }
 
 /// An id nearer to the key than `nearest`, the distance of the nearest honest node.
-pub(super) fn ground(key: Key, nearest: Distance, dice: &mut Dice) -> NodeId {
+pub(super) fn sybil_id(key: Key, nearest: Distance, dice: &mut Dice) -> NodeId {
     let mask = u64::MAX.checked_shr(nearest.leading_zeros()).unwrap_or(0);
     loop {
         let [first, second, third, fourth] = dice.key().to_limbs();
@@ -87,11 +88,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ground_ids_are_nearer_than_the_nearest() {
+    fn sybil_ids_are_nearer_than_the_nearest_node() {
         let mut dice = Dice::new(2);
         for _ in 0..100 {
             let (key, nearest) = (dice.key(), dice.key().to_node_id().distance(dice.key()));
-            assert!(ground(key, nearest, &mut dice).distance(key) < nearest);
+            assert!(sybil_id(key, nearest, &mut dice).distance(key) < nearest);
         }
     }
 }

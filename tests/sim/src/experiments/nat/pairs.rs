@@ -13,29 +13,29 @@ use crate::report::{Report, Row, Samples, Target};
 /// Pairs that connect; fewer in networks of fewer nodes.
 const PAIRS: usize = 5_000;
 /// The period over which attempts start.
-const OVER: Duration = Duration::from_secs(600);
+const START_PERIOD: Duration = Duration::from_secs(600);
 /// Extra time for the last attempts to finish.
-const PATIENCE: Duration = Duration::from_secs(180);
+const GRACE_PERIOD: Duration = Duration::from_secs(180);
 
 pub(super) fn connect(world: &mut World, report: &mut Report) {
     let pairs = PAIRS.min(world.len());
-    let pause = OVER / pairs as u32;
-    let heard: Vec<_> = (0..world.len())
+    let pause = START_PERIOD / pairs as u32;
+    let reachable: Vec<_> = (0..world.len())
         .filter(|&node| world.front(node).kind != Kind::Block)
         .collect();
     for _ in 0..pairs {
-        let from = heard[world.dice().below(heard.len())];
-        let to = heard[world.dice().below(heard.len())];
+        let from = reachable[world.dice().below(reachable.len())];
+        let to = reachable[world.dice().below(reachable.len())];
         if from != to {
             world.connect(from, to);
         }
         world.run_for(pause);
     }
-    world.run_for(PATIENCE);
-    tell(world, report);
+    world.run_for(GRACE_PERIOD);
+    add_rows(world, report);
 }
 
-fn tell(world: &World, report: &mut Report) {
+fn add_rows(world: &World, report: &mut Report) {
     let front = |node: usize| world.front(node);
     let percent = |whether: bool| if whether { 100.0 } else { 0.0 };
     let mut all = Totals::default();

@@ -5,9 +5,9 @@ use crate::nat::Role;
 use crate::report::{Report, Row, Samples, Target};
 
 /// Maximum reservations per server: half of its connections.
-const PLACES: f64 = (super::CONNECTIONS / 2) as f64;
+const MAX_RESERVATIONS: f64 = (super::CONNECTIONS / 2) as f64;
 
-pub(super) fn tell(report: &mut Report, world: &World) {
+pub(super) fn add_rows(report: &mut Report, world: &World) {
     let servers: Vec<_> = (0..world.len())
         .filter(|&node| world.role(node) == Role::Server)
         .collect();
@@ -22,13 +22,13 @@ pub(super) fn tell(report: &mut Report, world: &World) {
     let all = 100.0 * placed.share_from(3.0);
     report.push(row("clients with a place at three", "%", all).target(Target::AtLeast(99.0)));
     let of = |what: &dyn Fn(usize) -> f64| servers.iter().map(|&node| what(node)).collect::<Vec<_>>();
-    let places = of(&|node| world.served(node).most_places as f64);
+    let reservations = of(&|node| world.served(node).most_places as f64);
     let at_a_time = of(&|node| world.served(node).most_sessions as f64);
     let sessions = of(&|node| f64::from(world.served(node).sessions));
     let bytes = of(&|node| world.relayed(node).bytes as f64 / 1024.0);
     let largest = |of: &[f64]| of.iter().copied().fold(0.0, f64::max);
     for (what, unit, loads) in [
-        ("places", "", &places),
+        ("places", "", &reservations),
         ("sessions", "", &sessions),
         ("bytes", "KiB", &bytes),
     ] {
@@ -39,12 +39,12 @@ pub(super) fn tell(report: &mut Report, world: &World) {
         let busiest = row(&format!("{what} of the busiest server"), unit, largest(loads));
         let uneven = row(&format!("{what}, Gini coefficient"), "", gini(loads));
         if what == "places" {
-            report.push(busiest.target(Target::AtMost(PLACES)));
+            report.push(busiest.target(Target::AtMost(MAX_RESERVATIONS)));
             report.push(uneven);
             let top = row(
                 "places at the busiest hundredth of servers",
                 "%",
-                at_the_top(loads),
+                top_percent_share(loads),
             );
             report.push(top.target(Target::AtMost(10.0)));
         } else {
@@ -65,7 +65,7 @@ pub(super) fn tell(report: &mut Report, world: &World) {
 }
 
 /// The percentage of the load on the busiest 1 % of relays, at least one.
-fn at_the_top(loads: &[f64]) -> f64 {
+fn top_percent_share(loads: &[f64]) -> f64 {
     let mut sorted = loads.to_vec();
     sorted.sort_unstable_by(|a, b| b.total_cmp(a));
     let top = sorted.iter().take(sorted.len().div_ceil(100));
@@ -80,14 +80,14 @@ fn gini(loads: &[f64]) -> f64 {
     let weighted: f64 = sorted
         .iter()
         .enumerate()
-        .map(|(place, load)| (place + 1) as f64 * load)
+        .map(|(index, load)| (index + 1) as f64 * load)
         .sum();
     (2.0 * weighted / sum - count - 1.0) / count
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{at_the_top, gini};
+    use super::{gini, top_percent_share};
 
     #[test]
     fn the_gini_coefficient_is_that_of_all_differences() {
@@ -104,6 +104,6 @@ mod tests {
         }
         assert!((gini(&[0.0, 0.0, 0.0, 8.0]) - 0.75).abs() < 1e-9);
         let loads: Vec<f64> = (1..=200).map(f64::from).collect();
-        assert!((at_the_top(&loads) - 100.0 * 399.0 / 20_100.0).abs() < 1e-9);
+        assert!((top_percent_share(&loads) - 100.0 * 399.0 / 20_100.0).abs() < 1e-9);
     }
 }

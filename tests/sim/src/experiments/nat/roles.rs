@@ -26,7 +26,7 @@ pub(super) const fn name(kind: Kind) -> &'static str {
     }
 }
 
-pub(super) fn tell(report: &mut Report, world: &World) {
+pub(super) fn add_rows(report: &mut Report, world: &World) {
     let mut lie = 0;
     let (mut times, mut classed) = (Samples::default(), Samples::default());
     for node in 0..world.len() {
@@ -86,7 +86,7 @@ pub(super) struct Lost {
 
 /// Moves some servers behind a router that blocks inbound connections; half are notified of the network change.
 pub(super) fn lose(world: &mut World) -> Lost {
-    let fixed = super::operated(world.len());
+    let fixed = super::configured_servers(world.len());
     let mut servers: Vec<_> = (fixed..world.len())
         .filter(|&node| world.role(node) == Role::Server)
         .collect();
@@ -101,16 +101,16 @@ pub(super) fn lose(world: &mut World) -> Lost {
         .enumerate()
         .map(|(n, node)| (node, n % 2 == 0))
         .collect();
-    for &(node, told) in &nodes {
-        world.move_behind(node, front, told);
+    for &(node, is_notified) in &nodes {
+        world.move_behind(node, front, is_notified);
     }
     let at = world.now().monotonic;
     Lost { nodes, at }
 }
 
-pub(super) fn tell_lost(report: &mut Report, world: &World, lost: &Lost) {
-    for (name, told) in [("noticed", true), ("unnoticed", false)] {
-        let nodes = lost.nodes.iter().filter(|(_, of)| *of == told);
+pub(super) fn add_lost_rows(report: &mut Report, world: &World, lost: &Lost) {
+    for (name, is_notified) in [("noticed", true), ("unnoticed", false)] {
+        let nodes = lost.nodes.iter().filter(|(_, of)| *of == is_notified);
         let (mut asks, mut times) = (Samples::default(), Samples::default());
         for &(node, _) in nodes {
             asks.push(if world.role(node) == Role::Client {
@@ -125,7 +125,7 @@ pub(super) fn tell_lost(report: &mut Report, world: &World, lost: &Lost) {
         let row = |what: &str, unit, result| Row::new(format!("lost, {name}: {what}"), unit, result);
         let asks = row("nodes that only ask in the end", "%", asks.mean());
         let target = Target::AtLeast(100.0);
-        report.push(if told {
+        report.push(if is_notified {
             asks.target(target)
         } else {
             at_scale(world, asks, target)

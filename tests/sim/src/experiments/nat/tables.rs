@@ -10,32 +10,32 @@ use crate::World;
 use crate::report::{Report, Row, Samples, Target};
 
 /// The interval between scans.
-const EVERY: Duration = Duration::from_secs(60);
+const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Periodic scans of all routing tables.
 #[derive(Default)]
-pub(super) struct Watch {
+pub(super) struct TableScans {
     /// When each unreachable contact was first seen, by table owner and contact, regardless of the contact's mode.
     bad: BTreeMap<(u32, u32), Instant>,
     /// How long those stayed that are gone, in minutes.
-    stayed: Samples,
+    durations: Samples,
     /// The longest that one stayed after its owner had last heard of it.
     silent: Duration,
     /// Contacts in the last scan.
     contacts: usize,
 }
 
-impl Watch {
+impl TableScans {
     /// Runs the world, with one scan per minute.
-    pub(super) fn run(&mut self, world: &mut World, span: Duration) {
-        let until = world.now().monotonic + span;
+    pub(super) fn run(&mut self, world: &mut World, duration: Duration) {
+        let until = world.now().monotonic + duration;
         while world.now().monotonic < until {
-            world.run_for(EVERY.min(until.since(world.now().monotonic)));
-            self.look(world);
+            world.run_for(SCAN_INTERVAL.min(until.since(world.now().monotonic)));
+            self.scan(world);
         }
     }
 
-    pub(super) fn look(&mut self, world: &World) {
+    pub(super) fn scan(&mut self, world: &World) {
         let now = world.now().monotonic;
         let before = std::mem::take(&mut self.bad);
         self.contacts = 0;
@@ -59,7 +59,7 @@ impl Watch {
         }
         for (pair, since) in before {
             if !self.bad.contains_key(&pair) {
-                self.stayed.push(now.since(since).as_secs_f64() / 60.0);
+                self.durations.push(now.since(since).as_secs_f64() / 60.0);
             }
         }
     }
@@ -69,11 +69,11 @@ impl Watch {
         100.0 * self.bad.len() as f64 / self.contacts as f64
     }
 
-    pub(super) fn tell(mut self, report: &mut Report, world: &World, refresh: Duration) {
+    pub(super) fn add_rows(mut self, report: &mut Report, world: &World, refresh: Duration) {
         let row = |what: &str, unit, result| Row::new(format!("tables, servers lost: {what}"), unit, result);
         for (what, share) in [("p50", 0.5), ("p99", 0.99), ("the longest", 1.0)] {
             let what = format!("{what} of the time that one stayed");
-            report.push(row(&what, "min", self.stayed.quantile(share)));
+            report.push(row(&what, "min", self.durations.quantile(share)));
         }
         // A contact that is silent for nearly a refresh interval is probed, and fails twice before the interval ends.
         let most = refresh.as_secs_f64() / 60.0;
