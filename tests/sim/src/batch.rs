@@ -144,7 +144,7 @@ impl Plan {
                     }
                 }
             }
-            // Panics of runs are caught where they happen, so every thread comes back.
+            // Panics of runs are caught where they happen, so every thread returns.
             let done = threads.into_iter().filter_map(|thread| thread.join().ok());
             Ok(done.flatten().collect())
         })?;

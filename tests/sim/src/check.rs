@@ -7,7 +7,7 @@ use std::{env, thread};
 pub const SEED_VARIABLE: &str = "KAD_SIM_SEED";
 
 /// Runs a check once for each seed. If one panics, the command that repeats this seed alone is printed, and the panic
-/// goes on. With `KAD_SIM_SEED` in the environment only that seed is run.
+/// propagates. With `KAD_SIM_SEED` in the environment only that seed is run.
 ///
 /// ```
 /// kad_sim::check(1..=3, |seed| {
@@ -17,11 +17,11 @@ pub const SEED_VARIABLE: &str = "KAD_SIM_SEED";
 /// ```
 ///
 /// # Panics
-/// If the check does, or if `KAD_SIM_SEED` is no number.
+/// If the check does, or if `KAD_SIM_SEED` is not a number.
 pub fn check(seeds: impl IntoIterator<Item = u64>, check: impl Fn(u64)) {
     let run = |seed| {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| check(seed))) {
-            // The test harness calls a test's thread by the name of the test.
+            // The test harness names each thread after its test.
             let test = thread::current().name().unwrap_or_default().to_owned();
             eprintln!("replay: {}", replay(&test, seed));
             resume_unwind(panic);

@@ -4,8 +4,8 @@ use kad_core::Key;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
-/// A random number generator with a fixed algorithm. Each part of a world forks its own, so an extra draw in one part
-/// does not affect the others.
+/// A random number generator with a fixed algorithm. Each part of a world forks its own, so an extra random number in
+/// one part does not affect the others.
 #[derive(Debug, Clone)]
 pub struct Dice(Xoshiro256PlusPlus);
 
@@ -47,7 +47,7 @@ impl Dice {
         Key::from_limbs([self.roll(), self.roll(), self.roll(), self.roll()])
     }
 
-    /// A draw from a distribution.
+    /// Samples a distribution.
     pub fn draw<T>(&mut self, from: &impl rand_distr::Distribution<T>) -> T {
         from.sample(&mut self.0)
     }

@@ -7,7 +7,7 @@
 //! The same seed gives the same events in the same order, which a running hash ([`Trace`]) verifies. Runs with
 //! different seeds can share a process and its threads ([`Plan`]) without affecting each other.
 //!
-//! The simulator never fills tables from an oracle, reads a real clock or draws entropy, and it drives the core only
+//! The simulator never fills tables from an oracle, reads a real clock or uses entropy, and it drives the core only
 //! through the driver contract. A target that was not measured counts as missed. CPU time and packets smaller than a
 //! message are not modelled; bandwidth and queues are modelled only with [`Lines`]. `docs/simulation.md` describes the
 //! consequences.
@@ -59,7 +59,7 @@
 //! |---|---|
 //! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Notification`] |
 //! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
-//! | [`Lines`] | access lines with a rate and a queue in each direction, if wanted |
+//! | [`Lines`] | access lines with a rate and a queue in each direction (optional) |
 //! | [`nat`] | NAT types, and outcomes of connection attempts |
 //! | [`Sessions`], [`SessionTrace`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |

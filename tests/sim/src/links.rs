@@ -54,8 +54,8 @@ pub const MIX: [(Line, f64); 5] = [
 ];
 
 impl Lines {
-    /// The line of the node of this number. Lines take turns by the square root of two, so that every network has its
-    /// shares of them, in each part of the internet.
+    /// The line of the node of this number. A low-discrepancy sequence (multiples of the square root of two) gives
+    /// every network and every cluster the same shares.
     pub(crate) fn of(self, number: usize) -> Line {
         match self {
             Self::Ideal => Line::IDEAL,
@@ -146,7 +146,7 @@ impl Links {
     }
 }
 
-/// Where a node is in the plane, in milliseconds, and how long its own line is.
+/// The coordinates of a node and the delay of its access line, in milliseconds.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Position {
     x: f32,
@@ -157,9 +157,9 @@ pub(crate) struct Position {
 /// Weight, centre, in milliseconds: found by a random search for the quantiles that [`Delay::Internet`] names, which
 /// they meet within 8 % (see the test).
 const CLUSTERS: [(f64, f32, f32); 3] = [(0.651, 8.0, 166.0), (0.277, 92.0, 134.0), (0.072, 162.0, 23.0)];
-/// How far nodes lie from the centre of their cluster, each way, ms.
+/// The deviation of nodes from the centre of their cluster on each axis, in milliseconds.
 const CLUSTER_DEVIATION: f32 = 4.3;
-/// The mean length of a node's own line, ms.
+/// The mean delay of an access line in milliseconds.
 const MEAN_ACCESS_DELAY: f32 = 9.6;
 
 /// The cost of a lost packet of a handshake: the first probe timeout of QUIC with its initial round trip of 333 ms
@@ -174,11 +174,11 @@ impl Position {
         Self { line: 0.0, ..self }
     }
 
-    /// Somewhere on the internet, for the node of this number.
+    /// A random position for the node with this number.
     ///
-    /// Clusters take turns by the golden ratio, so that every network has its shares of them: half of all pairs share a
-    /// cluster, and with random assignment the median of a network of a thousand would be anywhere between 50 and 85
-    /// ms.
+    /// A low-discrepancy sequence (multiples of the golden ratio) gives every network the same shares of clusters: half
+    /// of all pairs share a cluster, and with random assignment the median of a network of a thousand would be anywhere
+    /// between 50 and 85 ms.
     pub(crate) fn random(number: usize, dice: &mut Dice) -> Self {
         const GOLDEN: f64 = 0.618_033_988_749_894_9;
         let mut roll = (number as f64 * GOLDEN).fract();
@@ -203,7 +203,7 @@ impl Position {
         }
     }
 
-    /// One way between two spots, in milliseconds.
+    /// The one-way delay between two positions, in milliseconds.
     fn distance(self, other: Self) -> f64 {
         let (x, y) = (f64::from(self.x - other.x), f64::from(self.y - other.y));
         (x * x + y * y).sqrt() + f64::from(self.line) + f64::from(other.line)
@@ -211,7 +211,7 @@ impl Position {
 }
 
 impl Links {
-    /// One way, without jitter and loss.
+    /// The one-way delay without jitter and loss.
     pub(crate) fn one_way(&self, from: Position, to: Position, dice: &mut Dice) -> Duration {
         match self.delay {
             Delay::Even { shortest, longest } => {
@@ -222,7 +222,7 @@ impl Links {
         }
     }
 
-    /// How long a message takes, with jitter and what losses cost.
+    /// How long a message takes, with jitter and retransmissions.
     pub(crate) fn transit(&self, one_way: Duration, dice: &mut Dice) -> Duration {
         let mut transit = one_way;
         if self.jitter > 0.0 {
@@ -237,7 +237,7 @@ impl Links {
     /// How long a handshake takes until the first request can be sent.
     pub(crate) fn handshake(&self, one_way: Duration, dice: &mut Dice) -> Duration {
         let mut took = 2 * one_way;
-        // A flight there and one back.
+        // One flight in each direction.
         for _ in 0..2 {
             while dice.chance(self.loss) {
                 took += HANDSHAKE_TIMEOUT;

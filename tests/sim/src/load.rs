@@ -11,7 +11,7 @@ use crate::{Notification, SimAddress, World};
 pub struct Done<T> {
     /// The node that started it.
     pub node: usize,
-    /// What the experiment noted when it began.
+    /// Data that the experiment attached at the start.
     pub note: T,
     /// The event that ended it; `None` if the node went down first.
     pub event: Option<Event<SimAddress>>,

@@ -16,17 +16,17 @@ const NUMBER_BITS: u32 = 24;
 pub enum Site {
     /// A private network, in which addresses have no groups and nothing is limited.
     Private,
-    /// Somewhere on the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
+    /// On the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
     Scattered,
     /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a /16.
     Shared(u8),
 }
 
-/// The /16 over which [`Site::Scattered`] nodes are spread. About as many are announced on the internet.
+/// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the internet.
 pub const WIDE_GROUPS: u32 = 40_000;
 
 impl SimAddress {
-    /// The most nodes that a simulation can number.
+    /// The highest node number.
     pub const MAX_NUMBER: u32 = (1 << NUMBER_BITS) - 1;
 
     /// Creates the address of node `number` in the subnet `site`.

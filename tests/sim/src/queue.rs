@@ -16,7 +16,7 @@ use kad_core::Instant;
 /// here; its payload stays in a slab.
 #[derive(Debug)]
 pub(crate) struct Queue<T> {
-    /// Nothing before this time is left, and nothing may be put in before it.
+    /// No event is earlier than this time.
     elapsed: u64,
     wheels: Vec<Wheel>,
     waiting: usize,
@@ -33,13 +33,13 @@ const SLOTS: usize = 1 << DIGIT_BITS;
 /// Digits of a time.
 const WHEELS: u32 = u64::BITS.div_ceil(DIGIT_BITS);
 
-/// Slots from this wheel on, 17 s and longer, give their memory back when they cascade: they are used once in a long
-/// while, and hold the timers of all nodes.
+/// Slots from this wheel on, 17 s and longer, free their memory when they cascade: they are rarely used, and hold the
+/// timers of all nodes.
 const FIRST_SHRINKING_WHEEL: usize = 4;
 
 #[derive(Debug)]
 struct Wheel {
-    /// One bit for each slot that has something in it.
+    /// One bit for each slot that is not empty.
     occupied: u64,
     slots: Vec<VecDeque<(u64, Item)>>,
 }
@@ -56,7 +56,7 @@ enum Item {
 pub(crate) enum Due<T> {
     /// The timer of a node.
     Timer(u32),
-    /// Something that was put in.
+    /// A scheduled payload.
     Payload(T),
 }
 

@@ -58,7 +58,7 @@ enum Churn {
 /// A network partition.
 #[derive(Debug, Clone, Copy)]
 struct Partition {
-    /// From the beginning of what is measured.
+    /// The start, relative to that of the measurement.
     at: Duration,
     lasts: Duration,
     /// The share of nodes that are cut off.
@@ -124,7 +124,7 @@ struct Load {
     duration: Duration,
 }
 
-/// A file larger than this is no scenario: the example with every field has some 3 KB.
+/// The size limit of a scenario file; the example with every field has about 3 KB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 impl Scenario {
@@ -157,19 +157,19 @@ impl Scenario {
         &self.title
     }
 
-    /// Nodes, as the file has it; Sybils are not counted.
+    /// The number of nodes in the file, without Sybils.
     #[must_use]
     pub const fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// The most nodes that this scenario can be run with: the simulation must number the Sybils, too.
+    /// The maximum number of nodes, which leaves addresses for the Sybils.
     #[must_use]
     pub fn max_nodes(&self) -> usize {
         SimAddress::MAX_NUMBER as usize - self.sybils()
     }
 
-    /// The fewest nodes that make a network.
+    /// The minimum number of nodes.
     pub const MIN_NODES: usize = 2;
 
     /// The number of Sybil nodes.

@@ -79,7 +79,7 @@ impl DurationModel {
     /// Draws a duration of at least 1 ms.
     pub fn draw(&self, dice: &mut Dice) -> Duration {
         let seconds = match self {
-            // What is not a distribution (a mean of zero) draws zero.
+            // An invalid distribution (a mean of zero) gives zero.
             Self::Exponential { mean } => {
                 Exp::new(1.0 / mean.as_secs_f64()).map_or(0.0, |exp| dice.draw(&exp))
             }
@@ -116,13 +116,13 @@ impl DurationModel {
     }
 }
 
-/// Sessions laid end to end to find one by length; more change little.
+/// Sessions from which one is chosen, weighted by length; more change little.
 const RESIDUAL_SAMPLES: usize = 64;
 
 /// Measured sessions: the times at which each node is up.
 ///
 /// The text has a line `NODE UP DOWN` for each session: the node's number and two times in seconds from the start of
-/// the experiment. Empty lines and those that begin with `#` are passed over.
+/// the experiment. Empty lines and those that begin with `#` are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SessionTrace {
     /// Node, up, down; in the order of the times at which they come up.

@@ -19,12 +19,12 @@ impl TestStore {
         self.0.usage().records
     }
 
-    /// Whether something lies in a slot.
+    /// Whether a slot has a record.
     pub(crate) fn holds(&self, slot: &Slot) -> bool {
         self.0.reader().get(slot).is_ok_and(|held| held.is_some())
     }
 
-    /// Carries out one operation.
+    /// Executes one operation.
     pub(crate) fn execute(&mut self, op: StoreOp, rules: &Rules, now: UnixTime) -> StoreReply {
         answer::execute(&mut self.0, op, rules, now).unwrap_or(StoreReply::Failed)
     }

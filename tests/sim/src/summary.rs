@@ -67,8 +67,7 @@ impl Summary {
     }
 }
 
-/// The mean over the seeds that have this figure. If it could not be measured in one of them (NaN), it could not be at
-/// all.
+/// The mean over the seeds that have this figure. It is NaN if any seed could not measure it.
 fn figure(row: &Row, runs: &[Run]) -> Figure {
     let results: Vec<f64> = runs
         .iter()
@@ -81,7 +80,7 @@ fn figure(row: &Row, runs: &[Run]) -> Figure {
     let high = results.iter().copied().fold(f64::NAN, f64::max);
     Figure {
         row: Row {
-            // Rounding must not carry a mean out of what it is the mean of.
+            // Rounding must not move the mean outside of the range of its samples.
             result: if low < high || mean.is_nan() { mean } else { low },
             ..row.clone()
         },
@@ -90,7 +89,7 @@ fn figure(row: &Row, runs: &[Run]) -> Figure {
     }
 }
 
-/// Two hashes in one; the order counts.
+/// Combines two hashes; the order matters.
 const fn fold(hash: u64, next: u64) -> u64 {
     (hash.rotate_left(23) ^ next).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -27,19 +27,19 @@ pub struct Traffic {
     pub frame_bytes: u64,
     /// Of these, bytes of STOREs and their answers.
     pub store_bytes: u64,
-    /// Of the requests, those that compare what two nodes hold, or fetch what one of them lacks.
+    /// Of the requests, those of anti-entropy repair.
     pub repairs: u64,
     /// Records that were fetched.
     pub fetched: u64,
     /// Bytes of these requests and their answers.
     pub repair_bytes: u64,
-    /// Connections that had to be made first.
+    /// Connections that were opened.
     pub dials: u64,
     /// In the cost model of Li et al. 2005: 20 bytes for each message and 4 for each node or key that it names.
     pub li_bytes: u64,
 }
 
-/// Bytes that QUIC, UDP and IP add to a request and its answer over an open connection that rests in between, over
+/// Bytes that QUIC, UDP and IP add to a request and its answer over an open connection that is idle in between, over
 /// IPv4: three datagrams (request, answer, acknowledgement), each with 28 bytes of UDP and IP and some 38 of QUIC's
 /// header, frames and tag. Measured on real sockets: `cargo test -p kad-net --test quic bytes -- --nocapture`.
 pub const QUIC_BYTES_PER_RPC: u64 = 200;

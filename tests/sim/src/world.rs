@@ -40,7 +40,7 @@ use crate::nat::Meeting;
 use crate::queue::{Due, Queue};
 use crate::{Dice, Links, NodeSet, Sessions, SimAddress, Site, Trace, Traffic};
 
-/// When the simulated world begins, on its wall clocks.
+/// The wall-clock time at which a simulation starts.
 pub const START_TIME: UnixTime = UnixTime::from_secs(1_800_000_000);
 
 /// Marks the world's own queries (joins), which are not reported to the experiment.
@@ -63,7 +63,7 @@ pub struct World {
     outbox: Outbox<SimAddress>,
     notifications: std::collections::VecDeque<Notification>,
     now: Instant,
-    /// The queries under way, by node and by the id that its core gave to them.
+    /// The ids of pending queries, by node and by the id in its core.
     queries: std::collections::BTreeMap<(u32, QueryId), QueryId>,
     next_query: u64,
     sessions: Option<Sessions>,
@@ -318,19 +318,19 @@ impl World {
         &mut self.dice
     }
 
-    /// Everything that was sent so far.
+    /// The traffic so far.
     #[must_use]
     pub const fn traffic(&self) -> Traffic {
         self.traffic
     }
 
-    /// Events so far: messages that arrived, answers of stores, nodes that came and went; timers are not counted.
+    /// The number of events so far: delivered messages, store replies, and starts and stops of nodes, but not timers.
     #[must_use]
     pub const fn events(&self) -> u64 {
         self.events
     }
 
-    /// The running hash of all events. The same seed gives the same.
+    /// The running hash of all events. The same seed gives the same hash.
     #[must_use]
     pub const fn trace(&self) -> Trace {
         self.trace

@@ -24,7 +24,7 @@ pub(crate) struct Figures {
     pub(crate) notes: Vec<String>,
     pub(crate) wall_s: f64,
     pub(crate) peak_rss_mib: f64,
-    /// Messages that arrived and the like; timers are not counted.
+    /// Simulated events, without timers.
     pub(crate) events: u64,
     /// Events per second of thread time.
     pub(crate) events_per_s: f64,
@@ -79,7 +79,7 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
-    /// Whether a result is within it; what could not be measured is not.
+    /// Whether a result is within the bound; `false` if it was not measured.
     pub(crate) fn is_met_by(self, result: Option<f64>) -> bool {
         result.is_some_and(|result| {
             self.at_least.is_none_or(|least| result >= least)
@@ -179,7 +179,7 @@ impl Figures {
         }
     }
 
-    /// What the run took, in one line.
+    /// The time and memory of the run, in one line.
     pub(crate) fn cost(&self) -> String {
         format!(
             "{} nodes, {}, trace {}, {} events, {} events/s, {} s, {} at the peak",

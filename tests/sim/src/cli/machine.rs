@@ -6,7 +6,7 @@ use std::thread::available_parallelism;
 /// Available memory in bytes: the kernel's figure, capped by the container's limit. `None` if unknown.
 pub(crate) fn available_memory() -> Option<u64> {
     let system = kib("/proc/meminfo", "MemAvailable:");
-    // Where there is no limit, the file says "max" or is not there.
+    // Where there is no limit, the file contains "max" or does not exist.
     let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
     let limit = limit.and_then(|text| text.trim().parse().ok());
     match (system, limit) {
@@ -20,7 +20,7 @@ pub(crate) fn peak_memory() -> u64 {
     kib("/proc/self/status", "VmHWM:").unwrap_or(0)
 }
 
-/// How many threads run at a time.
+/// The number of threads that can run in parallel.
 pub(crate) fn cores() -> usize {
     available_parallelism().map_or(1, usize::from)
 }

@@ -81,7 +81,7 @@ impl Entry {
 }
 
 impl Met {
-    /// Reads the file; one that is not there has no targets.
+    /// Reads the file; a missing one has no targets.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let wrong = |why: String| {
             Failure::usage(format!(
@@ -213,7 +213,7 @@ fn quoted(text: &str) -> String {
     if !text.is_empty() && text.chars().all(is_bare) {
         return text.to_owned();
     }
-    // Of all quotations the one that a key may have: on one line, with escapes.
+    // A basic string, which is also valid as a key.
     serde_json::to_string(text).unwrap_or_default()
 }
 
@@ -281,7 +281,7 @@ mod tests {
                 ..Comparison::default()
             }
         );
-        // What was never met may be missed, and a looser bound in the code does not help.
+        // A target that was never met may be missed, and a looser bound in the code does not help.
         let planted = met.compare(&run(
             1,
             3,

@@ -9,21 +9,21 @@ use plotters::prelude::*;
 
 use super::table::grouped;
 
-/// Pixels of the drawing, across.
+/// The width of the drawing in pixels.
 const WIDTH: u32 = 980;
-/// Pixels of a chart, down; more if its legend needs them.
+/// The minimum height of a chart in pixels.
 const HEIGHT: u32 = 400;
-/// Pixels of the heading.
+/// The height of the heading in pixels.
 const HEADING: u32 = 64;
-/// Pixels of the legend at the right of a chart.
+/// The width of the legend in pixels.
 const LEGEND: u32 = 240;
-/// A line of the legend.
+/// The height of a legend entry in pixels.
 const LINE_HEIGHT: i32 = 22;
-/// A further line of the same name.
+/// The height of each further line of an entry in pixels.
 const WRAPPED_LINE_HEIGHT: i32 = 16;
-/// Where the legend begins, down from the top of its chart.
+/// The offset of the legend from the top of its chart in pixels.
 const LEGEND_TOP: i32 = 52;
-/// Letters of a legend's line that fit into it.
+/// Characters per line of the legend.
 const LEGEND_COLUMNS: usize = 32;
 /// Curves with more points than these are drawn without marks.
 const MAX_MARKED_POINTS: usize = 24;
@@ -152,14 +152,14 @@ fn draw_legend<'a>(legend: &Area<'a>, chart: &Chart) -> Drawn<'a> {
     Ok(())
 }
 
-/// Pixels of a chart, down.
+/// The height of a chart in pixels.
 fn height(chart: &Chart) -> u32 {
     let name = |curve: &Curve| LINE_HEIGHT + WRAPPED_LINE_HEIGHT * (lines(&curve.name).len() as i32 - 1);
     let legend = LEGEND_TOP + chart.curves.iter().map(name).sum::<i32>();
     HEIGHT.max(legend.unsigned_abs())
 }
 
-/// A name in lines that fit into the legend.
+/// Wraps a name to the width of the legend.
 fn lines(name: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     for word in name.split_whitespace() {
@@ -200,7 +200,7 @@ fn colour(nth: usize) -> RGBColor {
     COLOURS[nth % COLOURS.len()]
 }
 
-/// Once all colours are used they come again, dashed.
+/// Once all colours are used they repeat with dashed lines.
 const fn is_dashed(nth: usize) -> bool {
     nth >= COLOURS.len()
 }

@@ -3,7 +3,7 @@
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kad_sim::experiments::Progress;
 
-/// A bar for each run under way.
+/// A bar for each run in progress.
 #[derive(Debug)]
 pub(crate) struct Bars {
     all: MultiProgress,
@@ -14,7 +14,7 @@ pub(crate) struct Bars {
 impl Bars {
     /// Creates the bars for `seeds` runs; `quiet` hides them.
     pub(crate) fn new(seeds: usize, quiet: bool) -> Self {
-        // It draws nothing if standard error is no terminal.
+        // It draws nothing if standard error is not a terminal.
         let target = if quiet {
             ProgressDrawTarget::hidden()
         } else {
@@ -26,7 +26,7 @@ impl Bars {
         }
     }
 
-    /// A bar for the run with this seed, which is gone when it is dropped.
+    /// A bar for the run with this seed, removed on drop.
     pub(crate) fn add(&self, seed: u64) -> Box<dyn Progress + Sync> {
         let template = if self.one {
             "{msg:>16} [{bar:32}] {pos}/{len} {elapsed}"

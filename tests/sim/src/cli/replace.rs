@@ -19,7 +19,7 @@ pub(crate) fn probe(path: &Path) -> io::Result<()> {
 /// Writes or replaces a file atomically: readers see either the old or the new content.
 ///
 /// # Errors
-/// The file is then as it was.
+/// The file is unchanged after an error.
 pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = resolve(path)?;
     let mut file = temporary_file(&path)?;
@@ -29,8 +29,7 @@ pub(crate) fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// The file itself rather than a link to it, if it is there; devices and folders are refused, which a rename would
-/// destroy or fail at.
+/// Resolves symbolic links. Refuses devices and folders, as a rename would destroy them or fail.
 fn resolve(path: &Path) -> io::Result<PathBuf> {
     let Ok(found) = fs::metadata(path) else {
         return Ok(path.to_owned());

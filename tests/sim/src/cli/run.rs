@@ -19,7 +19,7 @@ use super::met::Comparison;
 use super::progress::Bars;
 use super::reply::{Answer, Failure};
 
-/// The most seeds of one run: the reports of all are held until the last one has ended.
+/// The maximum number of seeds, as all reports stay in memory until the last run has ended.
 const MAX_SEEDS: u64 = 100_000;
 
 #[derive(Debug, clap::Args)]

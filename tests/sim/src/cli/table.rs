@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, stdout};
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-/// A table with a head; the columns named by `right` are numbers.
+/// Formats a table with a header; the columns in `right` are right-aligned.
 pub(crate) fn draw<const COLUMNS: usize>(
     head: [&str; COLUMNS],
     rows: impl IntoIterator<Item = [String; COLUMNS]>,

@@ -47,7 +47,7 @@ const MODEL_LOOKUPS: usize = 10_000;
 /// Lookups for each share with the default number of paths; a quarter of it with others. Fewer in networks of fewer
 /// nodes.
 const LOOKUPS: usize = 5_000;
-/// From the last join to the first lookup: the refreshes of young nodes are over.
+/// Time between the last join and the first lookup, in which initial refreshes finish.
 const SETTLE_TIME: Duration = Duration::from_secs(900);
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -93,7 +93,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// What adversaries do.
+/// The behaviour of adversaries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Behaviour {
     Lying,

@@ -39,7 +39,7 @@ const SESSION: Duration = Duration::from_secs(3600);
 const LOOKUP_INTERVAL: f64 = 600.0;
 /// A lookup that takes longer has failed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
-/// Times the delays of [`Delay::Internet`]: round trips then have a median of 156 ms.
+/// The factor for the delays of [`Delay::Internet`]: round trips then have a median of 156 ms.
 const SCALE: f64 = 156.0 / 140.0;
 /// Connections of a node with cold links: those of the QUIC transport.
 const CONNECTIONS: usize = 128;
@@ -89,7 +89,7 @@ fn run(setup: &Setup<'_>) -> Report {
     report
 }
 
-/// What one setting costs and gives.
+/// The cost and performance of one setting.
 struct Point {
     setting: &'static Setting,
     /// Bytes per node and second, in the cost model of Li et al.
@@ -98,7 +98,7 @@ struct Point {
     quic: f64,
     /// Of the bytes, those of PINGs, of joins, of lookups and of everything else, which is refreshes.
     parts: [f64; 4],
-    /// Milliseconds until the nearest had answered, of the good lookups.
+    /// Median milliseconds until the nearest node answered, over successful lookups.
     median: f64,
     p90: f64,
     /// The median of the milliseconds until it was known to be the nearest.
@@ -142,7 +142,7 @@ struct Load {
     nearest: Samples,
     end: Samples,
     failed: usize,
-    /// Of all lookups, their own node's end apart.
+    /// Requests of all lookups, except those whose node stopped.
     requests: u64,
 }
 

@@ -30,7 +30,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 /// Sybils around a key.
 const SYBILS: [usize; 3] = [15, 30, 45];
-/// Sybils around each chunk of a file, which has five replicas: five could be all that writers meet.
+/// Sybils around each chunk of a file, which has five replicas: five Sybils could be the only nodes that writers find.
 const CHUNK_SYBILS: usize = 10;
 /// Keys for each number of Sybils and behaviour; fewer in networks of fewer nodes.
 const KEYS: usize = 100;
@@ -50,7 +50,7 @@ const ANNOUNCE_ROUNDS: usize = 5;
 const EXCLUDED_NEAREST: usize = 60;
 /// Reads of absent values, to count false alarms.
 const ABSENT_READS: usize = 3_000;
-/// From the last join to the first attack: the refreshes of young nodes are over.
+/// Time between the last join and the first attack, in which initial refreshes finish.
 const SETTLE_TIME: Duration = Duration::from_secs(900);
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -102,7 +102,7 @@ fn run(setup: &Setup<'_>) -> Report {
         Defence::Default,
     );
     let name = format!("{CHUNK_SYBILS} lying sybils at each chunk of a file: chunks found");
-    // Parity makes up for a fifth.
+    // Parity can restore a fifth of the chunks.
     report.push(Row::new(name, "%", round.found.mean()).target(Target::AtLeast(80.0)));
     report.close(&world);
     flood::flood(setup, &mut report);
@@ -168,7 +168,7 @@ impl Defence {
     fn config(self) -> Arc<Config> {
         let mut config = Config::default();
         config.tuning.sybil_defence &= self == Self::Default;
-        // Holders that hand a record on would be counted as stores of the put, and would add holders after it.
+        // Hand-offs would be counted as stores of the put, and would add holders after it.
         config.repair = Duration::from_secs(7 * 86_400);
         Arc::new(config)
     }
@@ -327,7 +327,7 @@ fn distant_node(world: &mut World, key: Key, defence: Defence) -> usize {
     }
 }
 
-/// Records that honest nodes hold, all together.
+/// The total number of records at honest nodes.
 fn held(world: &World) -> u64 {
     let honest = world.serving().iter().map(|contact| contact.address.number());
     honest.map(|node| world.records_at(node)).sum()

@@ -19,7 +19,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     source: "Trautwein et al. 2022 (IPFS): without repair 13 to 16 of 20 holders are up after 36 h, nothing lost in 24 h",
     nodes: 1_000,
     small: 200,
-    // Some 200 values lie with each node, and others with those that are down.
+    // Each node stores about 200 values, and stopped nodes store more.
     memory: |nodes| nodes as u64 * (node_bytes(nodes, 20) + 1_000_000),
     run,
 };
@@ -28,12 +28,12 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const SAMPLE_STEP: usize = 10;
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// What became of the values of one network.
+/// The survival of the values in one network.
 struct Survival {
-    /// Holders that are up, of the values, by hour.
+    /// Running holders per value, by hour.
     alive: Vec<(f64, f64)>,
     lost: usize,
-    /// Values that were fetched or given.
+    /// Values that repair has transferred.
     moved: u64,
     /// Bytes of repair traffic.
     repair_bytes: u64,
@@ -153,7 +153,7 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, rep
 }
 
 impl Survival {
-    /// Counts the holders of one in `step` values, and what an oracle sees to.
+    /// Counts the holders of one in `step` values, and the repairs of an oracle.
     fn sample(&mut self, world: &World, slots: &[Slot], hour: u64, step: usize) {
         let (mut holders, mut looked_at) = (0, 0);
         self.lost = 0;
@@ -173,7 +173,7 @@ impl Survival {
             .push((hour as f64, holders as f64 / f64::from(looked_at)));
         for (slot, has) in slots.iter().zip(&mut self.oracle) {
             for contact in world.serving().closest(slot.key, 20) {
-                // The copies of the beginning are the publisher's.
+                // The initial copies come from the publisher.
                 if has.insert(contact.address.number()) && hour > 0 {
                     self.oracle_bytes += COPY_BYTES;
                     self.oracle_moved += 1;

@@ -28,7 +28,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 const CONNECTIONS: usize = 128;
 /// Bytes of the simulator for each node's connections.
 const POOL_BYTES: u64 = 16 * CONNECTIONS as u64;
-/// From the last join to the static figures: the refreshes of young nodes are over.
+/// Time between the last join and the static sample, in which initial refreshes finish.
 const SETTLE_TIME: Duration = Duration::from_secs(900);
 /// Samples of the network under churn, evenly spaced over the measurement.
 const SAMPLES: u32 = 4;
@@ -36,7 +36,7 @@ const SAMPLES: u32 = 4;
 const LOOKUPS: usize = 4_000;
 /// Routing tables read per sample.
 const TABLES: usize = 5_000;
-/// From here on a network is so large that hours of churn take too long to simulate.
+/// From this number of nodes on, hours of churn take too long to simulate.
 const LARGE: usize = 20_000;
 
 fn run(setup: &Setup<'_>) -> Report {
@@ -89,7 +89,7 @@ fn lookups(nodes: usize) -> usize {
     LOOKUPS.min(nodes)
 }
 
-/// Hours of churn before the figures are taken, and while they are.
+/// The durations of churn before and during the measurement.
 const fn churn_times(nodes: usize) -> (Duration, Duration) {
     match nodes {
         LARGE.. => (Duration::from_secs(1800), Duration::from_secs(1800)),
@@ -309,7 +309,7 @@ const fn prefix(key: Key) -> u64 {
     key.to_limbs()[0]
 }
 
-/// The k nearest to a point that are up, without one of them.
+/// The k running nodes nearest to `target`, other than `me`.
 fn nearest_others(world: &World, me: Contact<SimAddress>, target: Key, k: usize) -> Vec<Contact<SimAddress>> {
     let mut nearest = world.serving().closest(target, k + 1);
     nearest.retain(|contact| contact.id != me.id);

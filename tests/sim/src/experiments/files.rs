@@ -26,7 +26,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     run,
 };
 
-/// Hours before the hoster fails, and in the small run.
+/// Hours until the hosting provider fails, in the full and in the small run.
 const HOURS: u64 = 6;
 const FEW_HOURS: u64 = 2;
 
@@ -151,7 +151,7 @@ fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
     (0..count).map(store).collect()
 }
 
-/// What became of the values of a class.
+/// The survival of the values of a class.
 struct Survival {
     /// Nodes that hold a value, up or not, on average.
     holders: f64,
@@ -186,7 +186,7 @@ impl Survival {
 
 /// The probability that more than `most` of the chunks are unavailable, each with probability `q`.
 fn more_than(most: u32, chunks: u32, q: f64) -> f64 {
-    // From the largest number on, so that nothing small is lost beside what is large.
+    // Sums the smallest terms first, to limit rounding errors.
     let exactly = |lost: u32| {
         let ways = (0..lost).fold(1.0, |ways, i| ways * f64::from(chunks - i) / f64::from(i + 1));
         ways * q.powi(lost as i32) * (1.0 - q).powi((chunks - lost) as i32)

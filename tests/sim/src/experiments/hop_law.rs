@@ -37,8 +37,8 @@ const PER_SECOND: f64 = 200.0;
 /// Smaller networks have too few nodes to fill wide buckets.
 const MIN_NODES_FOR_WIDE_BUCKETS: usize = 2_000;
 
-/// What theory says of a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4, 10^5,
-/// 10^6.
+/// Theoretical results for a bucket size: bits of a hop, and the mean and the p99 of hops in networks of 10^3, 10^4,
+/// 10^5, 10^6.
 struct Law {
     k: u16,
     bits: f64,
@@ -203,7 +203,7 @@ fn lookups(world: &mut World, count: usize) -> Samples {
     hops
 }
 
-/// What wider far buckets buy, and what they cost.
+/// Measures the benefit and the cost of wider far buckets.
 fn wide(setup: &Setup<'_>, report: &mut Report) {
     let nodes = setup.nodes.min(10_000);
     for (name, sizes) in [

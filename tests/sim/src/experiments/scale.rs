@@ -26,7 +26,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
 
 /// With more nodes, k is 8.
 const LARGE: usize = 300_000;
-/// Nodes of the network that is made twice.
+/// Nodes of the network that is simulated twice to check determinism.
 const REPLAY_NODES: usize = 1_000;
 /// The memory of fewer nodes is indistinguishable from the rest of the process.
 const MIN_NODES_FOR_MEMORY: usize = 10_000;
@@ -78,7 +78,7 @@ fn run(setup: &Setup<'_>) -> Report {
 
     let full = nodes == EXPERIMENT.nodes;
     let wants = |row: Row, target| if full { row.target(target) } else { row };
-    // A small network fits into what the process had already.
+    // A small network fits into memory that the process has already allocated.
     if let Some(grown) = grown.filter(|_| nodes >= MIN_NODES_FOR_MEMORY) {
         let each = grown as f64 / nodes as f64;
         let row = Row::new(format!("memory of a node, k = {k}"), "bytes", each).reference(200_000.0);

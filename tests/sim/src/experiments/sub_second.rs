@@ -116,7 +116,7 @@ fn joined(setup: &Setup<'_>, links: &str, connections: Option<usize>, config: Co
     world
 }
 
-/// How many of each kind.
+/// The number of operations of each kind.
 fn operations(nodes: usize) -> usize {
     (nodes / 4).clamp(MIN_OPERATIONS, MAX_OPERATIONS)
 }
@@ -129,7 +129,7 @@ fn kill(world: &mut World, nodes: usize) {
     }
 }
 
-/// What the operations of one kind took.
+/// The cost of the operations of one kind.
 #[derive(Default)]
 struct Round {
     took: Samples,
@@ -191,7 +191,7 @@ fn read(world: &mut World, keys: &[Key]) -> Round {
     round
 }
 
-/// Looks up random points and compares the answers with the truth.
+/// Looks up random points and compares the answers with the ground truth.
 fn look_up(world: &mut World, count: usize) -> Round {
     let mut round = Round::default();
     drive(

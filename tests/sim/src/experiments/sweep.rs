@@ -33,7 +33,7 @@ const PER_SECOND: f64 = 200.0;
 /// The interval in which the owner stores everything again.
 const CYCLE: Duration = Duration::from_secs(3 * 3_600);
 
-/// What one cycle took.
+/// The cost of one cycle.
 struct Cycle {
     keys: usize,
     stats: Stats,

@@ -6,7 +6,7 @@ use super::{Group, Kind, Members, Near, Scenario};
 use crate::adversary::{Adversary, Flooding, Lying, Silent};
 use crate::{Site, World};
 
-/// Between two Sybils that join.
+/// The interval between joins of Sybils.
 const SYBIL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Turns existing nodes and newly joined Sybils into adversaries.

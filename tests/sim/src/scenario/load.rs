@@ -20,7 +20,7 @@ pub(super) struct Driver {
     write_quorum: usize,
     value_bytes: usize,
     first_values: Vec<Vec<u8>>,
-    /// What can be read, and since when it is there, oldest first.
+    /// Stored keys and the times of their puts, oldest first.
     stored: Vec<(Key, Instant)>,
     /// Pending queries; bounded by the rate of the load and the lifetime of a query.
     asked: BTreeMap<QueryId, PendingQuery>,
@@ -118,7 +118,7 @@ impl Driver {
         }
     }
 
-    /// Where the first of the values belongs that are stored before the load begins.
+    /// The key of the first value that is stored before the load begins.
     pub(super) fn first_key(&self) -> Option<Key> {
         let value = self.first_values.first()?;
         Some(immutable_key(Content::PLAIN, value))
@@ -150,7 +150,7 @@ impl Driver {
         self.asked.values().any(|asked| asked.measured)
     }
 
-    /// What was sent in the seconds that were measured.
+    /// The traffic during the measurement, and its duration in seconds.
     pub(super) const fn traffic(&self) -> (Traffic, f64) {
         (self.spent.1, self.spent.0.as_secs_f64())
     }
@@ -175,9 +175,9 @@ impl Driver {
         self.ask(world, what, store);
     }
 
-    /// Reads one of the values that are there, if there is one.
+    /// Reads a stored value, if there is one.
     pub(super) fn get(&mut self, world: &mut World) {
-        // Those that are near their end are not read any more; the oldest come first.
+        // Skips values that are about to expire; the oldest come first.
         let now = world.now().monotonic;
         let old = |&(_, stored): &(Key, Instant)| now.since(stored) + Duration::from_secs(3600) > LIFETIME;
         let first = self.stored.partition_point(old);
@@ -278,7 +278,7 @@ impl Driver {
         }
     }
 
-    /// The rows and the curves of what was asked.
+    /// Adds the rows and curves of the queries.
     pub(super) fn queries(&mut self, report: &mut Report) {
         self.lookups.report("lookups", report);
         if self.lookups.ended > 0 {

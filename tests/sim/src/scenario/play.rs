@@ -11,7 +11,7 @@ use crate::{Notification, World};
 /// Steps of the load that the progress shows, and points of its curves.
 const STEPS: u32 = 200;
 
-/// What the world is asked to wake the scenario for.
+/// The timers of a scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 enum Wake {
@@ -81,7 +81,7 @@ fn join(world: &mut World, scenario: &Scenario, setup: &Setup<'_>) {
     world.run_for(scenario.settle);
 }
 
-/// Values that are there before the load begins, one after the other.
+/// Stores the initial values, one after the other.
 fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress) {
     let records = driver.values(world);
     progress.stage("storing", records.len() as u64);
@@ -134,7 +134,7 @@ struct Up {
     chart: crate::report::Chart,
 }
 
-/// Warm-up, the time that is measured, and then until the last query that it began has ended.
+/// Runs the warm-up and the measurement, and waits for the last measured query.
 fn under_load(world: &mut World, scenario: &Scenario, driver: &mut Driver, setup: &Setup<'_>) -> Up {
     let Load {
         warm_up, duration, ..

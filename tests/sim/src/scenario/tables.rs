@@ -3,7 +3,7 @@
 use crate::World;
 use crate::report::{Chart, Curve, Report, Row};
 
-/// Tables that are looked into; more would not change the figures by what their noise is.
+/// Tables that are sampled; more would change the figures by less than their noise.
 const SAMPLED_TABLES: usize = 2_000;
 
 /// A bucket is far if it has on average four times as many candidates as slots.

@@ -78,7 +78,7 @@ impl<const MIN: i64, const MAX: i64> Between<MIN, MAX> {
     }
 }
 
-/// How many; a million is more than any of these things.
+/// A count of at most a million, which is enough for every field.
 pub(super) type Count = Between<1, 1_000_000>;
 
 /// A human-readable duration of at most 100 days; longer runs would not finish.
@@ -119,7 +119,7 @@ impl TryFrom<String> for LinesName {
     }
 }
 
-/// Which key Sybils gather at.
+/// The key that Sybils attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub(super) enum SybilTarget {

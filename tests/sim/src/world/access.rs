@@ -10,7 +10,7 @@ use crate::traffic::request_bytes;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Access {
     queues: Queues,
-    /// When the node went down last. What it had not sent by then is lost.
+    /// When the node last stopped. Bytes that were unsent then are lost.
     down: Instant,
     /// Bytes that the node has put into the queue of its uplink.
     uploaded: u64,
@@ -36,12 +36,12 @@ pub(super) struct InTransit {
     bytes: usize,
     /// When it was put into the queue of the sender's uplink, and when its last byte has left.
     sent: Option<(Instant, Instant)>,
-    /// What the message is once it has arrived.
+    /// The event of its delivery.
     arrival: Arrival,
 }
 
 impl World {
-    /// Carries a message that can be sent `at` a time from one node to another.
+    /// Transmits a message from one node to another, starting at `at`.
     pub(super) fn transmit(
         &mut self,
         at: Instant,
@@ -122,7 +122,7 @@ impl World {
         })
     }
 
-    /// What two access lines add to one way.
+    /// The one-way delay that two access lines add.
     pub(super) fn lines_between(&self, one: u32, other: u32) -> Duration {
         let half = |number: u32| {
             let access = self.access.get(number as usize);
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// The queues of a node that went down are empty.
+    /// Empties the queues of a node that has stopped.
     pub(super) fn reset_access_line(&mut self, number: u32) {
         if let Some(access) = self.access.get_mut(number as usize) {
             *access = Access {

@@ -17,7 +17,7 @@ pub(super) struct Call {
     pub(super) sent: Instant,
     /// Whether the time until the answer is a round trip.
     pub(super) timed: bool,
-    /// Whether it makes a connection.
+    /// Whether it opens a connection.
     pub(super) dials: bool,
     /// The request's observed source port, its destination port, and the response's observed source port.
     pub(super) seen: u16,
@@ -45,7 +45,7 @@ impl CallId {
     }
 }
 
-/// All calls under way.
+/// All pending calls.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     slots: Vec<(u32, Option<Call>)>,
@@ -71,7 +71,7 @@ impl Calls {
         call.filter(|_| generation == id.generation)
     }
 
-    /// Notes from which port the answer is seen to come.
+    /// Records the observed source port of the response.
     pub(super) fn answer(&mut self, id: CallId, port: u16) {
         if let Some((generation, Some(call))) = self.slots.get_mut(id.index as usize)
             && *generation == id.generation

@@ -3,7 +3,7 @@
 use super::*;
 use crate::sessions::{Returns, SessionTrace};
 
-/// How fast a network grows by nodes that join it.
+/// The rate at which nodes join a network.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Growth {
     /// Joins per second, as a share of the existing nodes.
@@ -22,18 +22,18 @@ impl Default for Growth {
     }
 }
 
-/// Contacts that a node remembers when it goes down, as the daemon's snapshot does.
+/// Contacts that a node saves when it stops, as the daemon's snapshot does.
 const SAVED_CONTACTS: usize = kad_core::MAX_SEEDS;
 
-/// Until a node that could not join tries again.
+/// The delay before a failed join is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The default number of bootstrap nodes.
 const BOOTSTRAP_NODES: usize = 8;
 
 impl World {
-    /// Adds nodes that all join through the first node of the world, which is made if there is none, and runs the world
-    /// until the last one has begun to.
+    /// Adds nodes that all join through the first node of the world, which is created if necessary. Runs the world
+    /// until the last join has started.
     pub fn grow(&mut self, nodes: usize, site: Site, config: &Arc<Config>, growth: Growth) {
         self.grow_with_progress(nodes, site, config, growth, |_| {});
     }
@@ -74,7 +74,7 @@ impl World {
             .filter(|bootstrap_node| bootstrap_node.id != me);
         let mut others: Vec<_> = others.copied().collect();
         if others.len() > BOOTSTRAP_NODES {
-            // Of a long list each takes a few.
+            // Each node uses only a few of many bootstrap nodes.
             self.dice.shuffle(&mut others);
             others.truncate(BOOTSTRAP_NODES);
         }
@@ -129,8 +129,8 @@ impl World {
         self.sessions = Some(sessions);
     }
 
-    /// Lets nodes come and go as a trace says, counted from now. Nodes are made as they are needed; a node that is
-    /// already there keeps its id.
+    /// Starts and stops nodes according to a trace, with times relative to now. Missing nodes are created; existing
+    /// ones keep their ids.
     pub fn replay_trace(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
         while self.nodes.len() < trace.nodes() {
             let id = self.dice.key().to_node_id();
@@ -156,7 +156,7 @@ impl World {
         self.stop(number as u32);
     }
 
-    /// A node that is down comes up and joins.
+    /// Restarts a stopped node, which then joins.
     pub fn revive(&mut self, number: usize) {
         if matches!(self.nodes[number].mind, Mind::Down) {
             self.start(number as u32);
@@ -211,7 +211,7 @@ impl World {
             .contacts()
             .filter(|entry| entry.failures == 0)
             .collect();
-        // The freshest first.
+        // The most recently seen first.
         known.sort_by_key(|entry| std::cmp::Reverse(entry.last_seen));
         let known = known
             .into_iter()

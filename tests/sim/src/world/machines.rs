@@ -12,7 +12,7 @@ impl World {
         let now = self.now;
         let node = &mut self.nodes[number as usize];
         if node.timer != now {
-            return; // Another one was armed since.
+            return; // A later timer has replaced it.
         }
         node.timer = Instant::MAX;
         match node.deadline <= now {
@@ -21,7 +21,7 @@ impl World {
         }
     }
 
-    /// Feeds an input to a running node and carries out its outputs.
+    /// Feeds an input to a running node and executes its outputs.
     pub(super) fn feed(&mut self, number: u32, input: Input<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);

@@ -30,7 +30,7 @@ pub(super) struct Node {
 pub(super) enum Mind {
     Down,
     Honest(Box<Kademlia<SimAddress>>),
-    /// The adversary of this number.
+    /// The adversary with this index.
     Adversary(u32),
 }
 
@@ -67,12 +67,12 @@ impl Node {
         self.store = None;
     }
 
-    /// Whether it holds something in a slot.
+    /// Whether it has a record in a slot.
     pub(super) fn holds(&self, slot: &Slot) -> bool {
         self.store.as_ref().is_some_and(|store| store.holds(slot))
     }
 
-    /// Records that it holds.
+    /// The number of its records.
     pub(super) fn records(&self) -> u64 {
         self.store.as_ref().map_or(0, |store| store.len())
     }
@@ -108,7 +108,7 @@ impl World {
         numbers
     }
 
-    /// Hands honest nodes over to an adversary. They remain in their peers' routing tables.
+    /// Turns honest nodes into nodes of an adversary. They remain in their peers' routing tables.
     pub fn corrupt(&mut self, numbers: &[usize], adversary: Box<dyn Adversary>) {
         let group = self.adversaries.len() as u32;
         self.adversaries.push(adversary);
@@ -186,7 +186,7 @@ impl World {
             self.serving.insert(contact);
         }
         self.rehome(number);
-        // The first input brings the first deadline.
+        // The core reports its first deadline after its first input.
         self.feed(number, Input::Timeout);
     }
 
@@ -219,13 +219,13 @@ impl World {
         self.nodes[number].clear_store();
     }
 
-    /// Records that a node holds.
+    /// The number of records that a node stores.
     #[must_use]
     pub fn records_at(&self, number: usize) -> u64 {
         self.nodes[number].records()
     }
 
-    /// Whether a node holds something in a slot.
+    /// Whether a node has a record in a slot.
     #[must_use]
     pub fn holds(&self, number: usize, slot: &Slot) -> bool {
         self.nodes[number].holds(slot)
@@ -264,7 +264,7 @@ impl World {
     /// # Panics
     /// If there is none.
     pub fn random_server(&mut self) -> usize {
-        assert!(!self.serving.is_empty(), "nobody is up");
+        assert!(!self.serving.is_empty(), "no server is running");
         loop {
             let number = self.dice.below(self.nodes.len());
             if self.serving.contains(self.nodes[number].id) && self.nodes[number].machine().is_some() {

@@ -10,7 +10,7 @@ use crate::adversary::View;
 use crate::traffic::{request_bytes, response_bytes};
 
 impl World {
-    /// Cuts the network in two or more: messages between nodes of different sides are lost from now on, until
+    /// Partitions the network: messages between nodes on different sides are lost until
     /// [`heal`](Self::heal).
     pub fn partition(&mut self, side: impl Fn(usize) -> u8) {
         self.sides = (0..self.nodes.len()).map(side).collect();

@@ -72,7 +72,7 @@ impl Outputs {
         Ok(outputs)
     }
 
-    /// Writes them all: a line about each, and what went wrong with the first that could not be written.
+    /// Writes all files. Returns a message for each, and the first error.
     pub(super) fn write(
         &mut self,
         selection: &Selection,

@@ -7,7 +7,7 @@ use crate::cli::table::memory;
 /// The number of parallel runs, given the peak memory of one: as requested, or as many as cores and memory allow.
 ///
 /// # Errors
-/// If there is not memory enough for what was asked for, or for a single run.
+/// If the memory is insufficient for the requested threads, or for a single run.
 pub(super) fn threads(
     each: u64,
     seeds: usize,

@@ -73,7 +73,7 @@ impl Selection {
         Ok(nodes)
     }
 
-    /// What it is about, in a line.
+    /// A one-line description.
     pub(super) fn title(&self) -> String {
         match self {
             Self::Experiment(experiment) => format!("{}: {}", experiment.name, experiment.question),
@@ -81,7 +81,7 @@ impl Selection {
         }
     }
 
-    /// The same, and where the references come from.
+    /// The title and the source of the references.
     pub(super) fn headline(&self) -> String {
         match self {
             Self::Experiment(experiment) => format!("{}\nreferences: {}", self.title(), experiment.source),

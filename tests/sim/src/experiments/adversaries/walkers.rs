@@ -1,9 +1,9 @@
 //! The lookup model of S/Kademlia: greedy routing on disjoint paths.
 //!
 //! Each path advances to the unvisited contact nearest to the target, and fails if that is an adversary. All paths
-//! start at the same node and take turns, one hop each. The lookup succeeds when a path reaches a node that knows the
-//! target, which is honest. Running the paths in sequence, or allowing hops away from the target, changes results by at
-//! most a few tenths of a percent.
+//! start at the same node and advance round-robin, one hop each. The lookup succeeds when a path reaches a node that
+//! knows the target, which is honest. Running the paths in sequence, or allowing hops away from the target, changes
+//! results by at most a few tenths of a percent.
 
 use std::collections::BTreeSet;
 

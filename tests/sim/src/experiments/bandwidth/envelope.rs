@@ -16,7 +16,7 @@ fn best(points: &[Point], most: f64, figure: fn(&Point) -> f64) -> Option<&Point
         .min_by(|one, other| figure(one).total_cmp(&figure(other)))
 }
 
-/// The points that no other beats in both bytes and a figure, from cheap to dear.
+/// The points that no other beats in both bytes and a figure, by increasing bandwidth.
 fn envelope(points: &[Point], figure: fn(&Point) -> f64) -> Vec<(f64, f64)> {
     let mut all: Vec<_> = points.iter().map(|point| (point.bytes, figure(point))).collect();
     all.sort_by(|one, other| one.0.total_cmp(&other.0));
@@ -80,7 +80,7 @@ pub(super) fn rows(report: &mut Report, points: &[Point], full: bool) {
     ));
 }
 
-/// Where the bytes of a setting go.
+/// The traffic of a setting by purpose.
 pub(super) fn parts(report: &mut Report, label: &str, point: &Point) {
     let [pings, joins, lookups, refreshes] = point.parts;
     report.push(Row::new(format!("{label}: all bytes"), "B/s", point.bytes));

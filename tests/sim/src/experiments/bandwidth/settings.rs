@@ -4,7 +4,7 @@ use std::fmt;
 
 use kad_core::{Config, Duration};
 
-/// Knobs of the core that trade bytes for latency and success; everything else has its default.
+/// Parameters of the core that trade bytes for latency and success; everything else has its default.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Setting {
     /// Results of a lookup, which is what an answer has and a quarter more.
@@ -15,7 +15,7 @@ pub(super) struct Setting {
     pub(super) bucket: usize,
     /// Sizes of the first buckets.
     pub(super) wide: &'static [u16],
-    /// Minutes until a bucket in which nothing was looked up gets a lookup.
+    /// The refresh interval of idle buckets in minutes.
     pub(super) refresh: u64,
 }
 

@@ -111,8 +111,8 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
     }
 }
 
-/// The ids are spread evenly over the victim's first buckets, so that none has more than it takes: seventeen for each
-/// of sixteen. Grinding the last of these costs 65,000 keys.
+/// The ids are spread evenly over the victim's first buckets, so that none overflows: 17 in each of 16. Grinding the
+/// last of these costs 65,000 keys.
 fn sybil_id(victim: NodeId, n: usize, dice: &mut Dice) -> NodeId {
     let bucket = n as u32 % 16;
     let [first, second, third, fourth] = dice.key().to_limbs();

@@ -5,10 +5,10 @@ use kad_core::{Contact, Distance, Duration, Key, MAX_CLOSER, NodeId, Request, Re
 use crate::adversary::{Act, Adversary, Lying, View};
 use crate::{Dice, SimAddress};
 
-/// What Sybils do when they are asked for anything but a PING.
+/// How Sybils handle requests other than PING.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Behaviour {
-    /// Nothing.
+    /// They do not respond.
     Silent,
     /// They acknowledge every record, store none, and return only each other as contacts.
     Lying,

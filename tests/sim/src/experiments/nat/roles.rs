@@ -12,7 +12,7 @@ use crate::report::{Report, Row, Samples, Target};
 /// The share of servers that become unreachable.
 const LOST: f64 = 0.05;
 
-/// As the laboratory calls it.
+/// The name of a NAT type in the tests with network namespaces.
 pub(super) const fn name(kind: Kind) -> &'static str {
     match kind {
         Kind::Full => "full",

@@ -17,9 +17,9 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct TableScans {
     /// When each unreachable contact was first seen, by table owner and contact, regardless of the contact's mode.
     bad: BTreeMap<(u32, u32), Instant>,
-    /// How long those stayed that are gone, in minutes.
+    /// Minutes that removed contacts spent in tables while unreachable.
     durations: Samples,
-    /// The longest that one stayed after its owner had last heard of it.
+    /// The longest time that one remained in a table after its last message.
     silent: Duration,
     /// Contacts in the last scan.
     contacts: usize,
