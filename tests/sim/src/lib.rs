@@ -75,19 +75,19 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod address;
 pub mod adversary;
 pub mod batch;
-mod census;
 mod check;
-mod dice;
 pub mod experiments;
 mod links;
 pub mod load;
 mod memory;
 pub mod nat;
-mod place;
+mod node_set;
 mod queue;
 pub mod report;
+mod rng;
 pub mod scenario;
 mod sessions;
 mod store;
@@ -96,13 +96,13 @@ mod trace;
 pub mod traffic;
 mod world;
 
+pub use self::address::{SimAddress, Site, WIDE_GROUPS};
 pub use self::batch::{Plan, Subject};
-pub use self::census::NodeSet;
 pub use self::check::{SEED_VARIABLE, check};
-pub use self::dice::Dice;
 pub use self::links::{Delay, Lines, Links, MIX};
-pub use self::place::{SimAddress, Site, WIDE_GROUPS};
+pub use self::node_set::NodeSet;
 pub use self::report::Report;
+pub use self::rng::Dice;
 pub use self::scenario::Scenario;
 pub use self::sessions::{DurationModel, MAX_TRACE, Returns, SessionTrace, Sessions, TraceError};
 pub use self::summary::{Figure, Summary};

@@ -6,12 +6,12 @@
 //! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start; values are stored; a
 //! share of the nodes crashes; churn starts; the load starts, and is measured after the warm-up.
 
-mod enemies;
+mod adversaries;
 mod error;
 mod file;
 mod load;
-mod play;
-mod reading;
+mod parser;
+mod phases;
 mod tables;
 mod values;
 
@@ -148,7 +148,7 @@ impl Scenario {
     /// # Errors
     /// As [`read`](Self::read).
     pub fn parse(path: &Path, text: &str) -> Result<Self, ScenarioError> {
-        reading::parse(path, text)
+        parser::parse(path, text)
     }
 
     /// The title given in the file.
@@ -208,7 +208,7 @@ impl Subject for Scenario {
     }
 
     fn run(&self, setup: &Setup<'_>) -> Report {
-        play::play(self, setup)
+        phases::play(self, setup)
     }
 }
 

@@ -15,10 +15,10 @@
 mod access;
 mod calls;
 mod churn;
+mod delivery;
+mod driver;
 mod homes;
-mod machines;
 mod nodes;
-mod wires;
 
 use std::sync::Arc;
 

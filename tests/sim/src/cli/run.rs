@@ -1,8 +1,8 @@
 //! `kad-sim run`: validates all input, then runs an experiment or scenario.
 
 mod outputs;
-mod room;
-mod wanted;
+mod parallelism;
+mod selection;
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use kad_sim::{Lines, Plan, Summary};
 use serde_json::json;
 
 use self::outputs::Outputs;
-use self::wanted::Selection;
+use self::selection::Selection;
 use super::figures::Figures;
 use super::machine;
 use super::met::Comparison;
@@ -90,7 +90,7 @@ pub(crate) fn execute(args: &Args, json: bool) -> Result<Answer, Failure> {
         seed: args.seed,
         seeds,
         lines: args.lines.unwrap_or_default(),
-        threads: room::threads(
+        threads: parallelism::threads(
             subject.memory(nodes),
             seeds,
             args.threads,

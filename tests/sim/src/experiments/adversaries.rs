@@ -6,14 +6,14 @@
 //! target; *silent* ones never respond. All join as honest nodes, so they are in routing tables when the attack starts.
 //! A lookup targets a random honest node and succeeds if the result contains it.
 
-mod walkers;
+mod model;
 
 use std::sync::Arc;
 
 use kad_core::table::ClosestScratch;
 use kad_core::{Command, Config, Duration, Key, Parameters, outcome};
 
-use self::walkers::{Perfect, Tables, reaches};
+use self::model::{Perfect, Tables, reaches};
 use super::{Experiment, Setup, node_bytes};
 use crate::adversary::{Adversary, Framing, Lying, Silent};
 use crate::load::drive;

@@ -3,7 +3,7 @@
 use kad_core::{Command, Duration, Record, outcome};
 
 use super::load::Driver;
-use super::{Churn, Load, Partition, Scenario, enemies, tables};
+use super::{Churn, Load, Partition, Scenario, adversaries, tables};
 use crate::experiments::{Progress, Setup};
 use crate::report::{Report, Row};
 use crate::{Notification, World};
@@ -43,7 +43,7 @@ pub(super) fn play(scenario: &Scenario, setup: &Setup<'_>) -> Report {
     let mut world = setup.world(scenario.links);
     let mut driver = Driver::new(&mut world, scenario);
     join(&mut world, scenario, setup);
-    enemies::corrupt(&mut world, scenario, driver.first_key());
+    adversaries::corrupt(&mut world, scenario, driver.first_key());
     store_values(&mut world, &mut driver, setup.progress);
     crash(&mut world, scenario.dead);
     match &scenario.churn {
