@@ -36,7 +36,7 @@ fn main() {
         return streams(&runtime);
     }
     let mut criterion = Criterion::default().configure_from_args();
-    let ours = runtime.block_on(async { Ours::new(false) });
+    let ours = runtime.block_on(async { TransportPair::new(false) });
     let bare = runtime.block_on(Bare::new(false));
     for size in SIZES {
         let frame = Bytes::from(vec![7; size]);
@@ -58,12 +58,12 @@ fn main() {
 }
 
 /// Two transports, the second of which answers with what it was asked.
-struct Ours {
+struct TransportPair {
     asking: Arc<QuicTransport>,
     to: Contact<QuicAddress>,
 }
 
-impl Ours {
+impl TransportPair {
     fn new(mtu_discovery: bool) -> Self {
         let limits = QuicLimits {
             mtu_discovery,
@@ -146,7 +146,7 @@ impl Bare {
                 tokio::spawn(async move {
                     let mut kind = [0];
                     if recv.read_exact(&mut kind).await.is_ok() && kind == [SINK] {
-                        swallow(recv).await;
+                        drain(recv).await;
                         return send.finish().unwrap();
                     }
                     let frame = recv.read_to_end(1 << 20).await.unwrap();
@@ -177,7 +177,7 @@ impl Bare {
     }
 
     /// Sends the given number of bytes one way, and waits until they were read.
-    async fn pour(&self, total: usize) {
+    async fn send_bulk(&self, total: usize) {
         let (mut send, mut recv) = self.connection.open_bi().await.unwrap();
         send.write_all(&[SINK]).await.unwrap();
         for _ in 0..total / PIECE {
@@ -195,7 +195,7 @@ const SINK: u8 = 2;
 /// Bytes written and read at once.
 const PIECE: usize = 32 * 1024;
 
-async fn swallow(mut from: impl AsyncRead + Unpin) {
+async fn drain(mut from: impl AsyncRead + Unpin) {
     let mut buffer = vec![0; PIECE];
     while from.read(&mut buffer).await.unwrap() > 0 {
         black_box(&buffer);
@@ -222,18 +222,18 @@ fn streams(runtime: &Runtime) {
     runtime.spawn(async move {
         while let Ok(mut stream) = sink.accept().await {
             tokio::spawn(async move {
-                swallow(&mut stream).await;
+                drain(&mut stream).await;
                 stream.shutdown().await.unwrap();
             });
         }
     });
-    let pour = async || {
+    let send_bulk = async || {
         let mut stream = connection.open().await.unwrap();
         for _ in 0..TOTAL / PIECE {
             stream.write_all(&[7; PIECE]).await.unwrap();
         }
         stream.shutdown().await.unwrap();
-        swallow(stream).await;
+        drain(stream).await;
     };
     let bare_wire = || {
         let stats = bare.connection.stats();
@@ -245,8 +245,8 @@ fn streams(runtime: &Runtime) {
     };
     for _ in 0..3 {
         let before = [bare_wire(), our_wire()];
-        measure(runtime, "bare quinn", TOTAL >> 20, bare.pour(TOTAL));
-        measure(runtime, "a stream of an application", TOTAL >> 20, pour());
+        measure(runtime, "bare quinn", TOTAL >> 20, bare.send_bulk(TOTAL));
+        measure(runtime, "a stream of an application", TOTAL >> 20, send_bulk());
         let wire = [bare_wire() - before[0], our_wire() - before[1]];
         let each = wire.map(|bytes| format!("{:.4}", bytes as f64 / TOTAL as f64));
         print(
@@ -270,8 +270,8 @@ async fn in_flight<F: Future<Output = ()>>(width: usize, total: usize, mut ask: 
 
 fn processor_time(runtime: &Runtime) {
     print("case", "wall us", "processor us, both ends");
-    let ours = runtime.block_on(async { Ours::new(false) });
-    let probing = runtime.block_on(async { Ours::new(true) });
+    let ours = runtime.block_on(async { TransportPair::new(false) });
+    let probing = runtime.block_on(async { TransportPair::new(true) });
     let bare = runtime.block_on(Bare::new(false));
     for (size, width, total) in [
         (100, 1, 20_000),

@@ -40,7 +40,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, PublicKey};
 
-use self::exchange::{Bench, Keys};
+use self::exchange::{Fixture, Keys};
 use crate::Transport;
 
 /// Opens nodes of one network for the suite.
@@ -54,7 +54,7 @@ pub trait Factory: Sync {
     fn open(&self, keypair: Keypair) -> impl Future<Output = Self::Transport> + Send;
 
     /// An address of the network without a node.
-    fn nowhere(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
+    fn unused_address(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
     /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
     /// that has failed or the request was answered.
@@ -91,7 +91,7 @@ pub trait Factory: Sync {
 #[non_exhaustive]
 pub enum Requirement {
     /// The sender of a request is authenticated, and its reported address accepts requests.
-    ProvenIdentities,
+    Authentication,
     /// Only the intended node answers a request.
     WrongIdentityRefused,
     /// A request in the name of another key never arrives. Needs [`Factory::impersonate`].
@@ -101,7 +101,7 @@ pub enum Requirement {
     /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never arrive.
     FrameSizes,
     /// Concurrent requests in both directions each get their own answer.
-    ManyAtOnce,
+    ConcurrentRequests,
     /// A request cancelled at any moment never arrives in part, and does not affect others.
     CancelledRequest,
     /// Dropping the future of `accept` loses no request.
@@ -109,13 +109,13 @@ pub enum Requirement {
     /// A request whose reply is dropped fails as busy.
     DroppedReply,
     /// A request to an address without a node fails as unreachable within the timeout.
-    Nowhere,
+    UnusedAddress,
     /// Answers report whether the connection was already open.
-    Warmth,
+    ConnectionReuse,
     /// Answers report their round-trip time without the time of the dial.
-    RoundTrips,
+    RoundTripTime,
     /// A request over a dead pooled connection succeeds after a second dial. Needs [`Factory::restart`].
-    SecondDial,
+    Redial,
     /// After `close`, all pending futures have resolved and new ones fail.
     Close,
     /// A peer that closes ends the requests that wait for it.
@@ -124,19 +124,19 @@ pub enum Requirement {
 
 impl Requirement {
     const ALL: [Self; 15] = [
-        Self::ProvenIdentities,
+        Self::Authentication,
         Self::WrongIdentityRefused,
         Self::ImpostorRefused,
         Self::Identify,
         Self::FrameSizes,
-        Self::ManyAtOnce,
+        Self::ConcurrentRequests,
         Self::CancelledRequest,
         Self::CancelledAccept,
         Self::DroppedReply,
-        Self::Nowhere,
-        Self::Warmth,
-        Self::RoundTrips,
-        Self::SecondDial,
+        Self::UnusedAddress,
+        Self::ConnectionReuse,
+        Self::RoundTripTime,
+        Self::Redial,
         Self::Close,
         Self::PeerClosed,
     ];
@@ -160,26 +160,26 @@ pub struct Violation {
 pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
     let keys = Keys::default();
     for requirement in Requirement::ALL {
-        let bench = Bench::open(factory, &keys).await;
+        let fixture = Fixture::open(factory, &keys).await;
         let outcome = match requirement {
-            Requirement::ProvenIdentities => bench.proven_identities().await,
-            Requirement::WrongIdentityRefused => bench.wrong_identity_refused().await,
-            Requirement::ImpostorRefused => bench.impostor_refused().await,
-            Requirement::Identify => bench.identify().await,
-            Requirement::FrameSizes => bench.frame_sizes().await,
-            Requirement::ManyAtOnce => bench.many_at_once().await,
-            Requirement::CancelledRequest => bench.cancelled_request().await,
-            Requirement::CancelledAccept => bench.cancelled_accept().await,
-            Requirement::DroppedReply => bench.dropped_reply().await,
-            Requirement::Nowhere => bench.nowhere().await,
-            Requirement::Warmth => bench.warmth().await,
-            Requirement::RoundTrips => bench.round_trips().await,
-            Requirement::SecondDial => bench.second_dial().await,
-            Requirement::Close => bench.closed().await,
-            Requirement::PeerClosed => bench.peer_closed().await,
+            Requirement::Authentication => fixture.authentication().await,
+            Requirement::WrongIdentityRefused => fixture.wrong_identity_refused().await,
+            Requirement::ImpostorRefused => fixture.impostor_refused().await,
+            Requirement::Identify => fixture.identify().await,
+            Requirement::FrameSizes => fixture.frame_sizes().await,
+            Requirement::ConcurrentRequests => fixture.concurrent_requests().await,
+            Requirement::CancelledRequest => fixture.cancelled_request().await,
+            Requirement::CancelledAccept => fixture.cancelled_accept().await,
+            Requirement::DroppedReply => fixture.dropped_reply().await,
+            Requirement::UnusedAddress => fixture.unused_address().await,
+            Requirement::ConnectionReuse => fixture.connection_reuse().await,
+            Requirement::RoundTripTime => fixture.round_trip_time().await,
+            Requirement::Redial => fixture.redial().await,
+            Requirement::Close => fixture.closed().await,
+            Requirement::PeerClosed => fixture.peer_closed().await,
         };
         outcome.map_err(|what| Violation { requirement, what })?;
-        bench.close().await;
+        fixture.close().await;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Access lines: rate, delay and queue of each direction between a node and the internet.
 //!
 //! The memory transport and the simulator use the same model. A frame occupies the line while its bytes are sent, and
-//! frames are sent in order. The sender's congestion control holds back queued bytes, except for the last [`BUFFER`]
+//! frames are sent in order. The sender's congestion control holds back queued bytes, except for the last [`ROUTER_BUFFER`]
 //! in the router. A small frame therefore waits behind large ones until that buffer has drained, unless the sender
 //! paces.
 //!
@@ -21,21 +21,21 @@ use std::str::FromStr;
 use kad_core::{Duration, Instant};
 
 /// How long the full buffer of a router takes to drain, as in the tests in `tests/root`.
-pub const BUFFER: Duration = Duration::from_millis(100);
+pub const ROUTER_BUFFER: Duration = Duration::from_millis(100);
 
 /// Bytes that a connection sends without waiting for acknowledgements (RFC 9002, section 7.2). Larger frames wait
 /// while the line is busy.
 pub const FIRST_FLIGHT: usize = 14_720;
 
 /// Bytes of a frame in one packet: the payload of QUIC's smallest maximum datagram size.
-const PACKET: usize = 1_162;
+const PACKET_PAYLOAD: usize = 1_162;
 
 /// Header bytes of QUIC, UDP and IPv4 in each packet.
-const HEADERS: usize = 66;
+const PACKET_HEADERS: usize = 66;
 
 /// Bytes that each side sends in a QUIC handshake with two certificates: half of those measured by the test `bytes`
 /// in `tests/quic`.
-pub const HANDSHAKE: usize = 2_150;
+pub const HANDSHAKE_BYTES: usize = 2_150;
 
 /// Longest delay of an acknowledgement (RFC 9000, section 18.2).
 const ACK_DELAY: Duration = Duration::from_millis(25);
@@ -101,25 +101,25 @@ impl Line {
     }
 
     /// One-way time of a frame from this line to another one, without queues: the delay `between` the lines, half a
-    /// round trip of each, jitter, and a round trip for each loss. `share` returns random numbers from 0 to below
+    /// round trip of each, jitter, and a round trip for each loss. `random` returns random numbers from 0 to below
     /// 1; it is not called for lines without jitter and loss.
     pub fn transit(
         &self,
         to: &Self,
         between: Duration,
         bytes: usize,
-        mut share: impl FnMut() -> f64,
+        mut random: impl FnMut() -> f64,
     ) -> Duration {
         let one_way = between + (self.round_trip + to.round_trip) / 2;
         let mut transit = one_way;
         for jitter in [self.jitter, to.jitter] {
             if !jitter.is_zero() {
-                transit += jitter.mul_f64(share());
+                transit += jitter.mul_f64(random());
             }
         }
         let arrives = (1.0 - self.loss) * (1.0 - to.loss);
-        let mut packets = bytes.div_ceil(PACKET).max(1) as f64;
-        while arrives < 1.0 && share() >= arrives.powf(packets) {
+        let mut packets = bytes.div_ceil(PACKET_PAYLOAD).max(1) as f64;
+        while arrives < 1.0 && random() >= arrives.powf(packets) {
             transit += 2 * one_way + ACK_DELAY;
             packets = (packets * (1.0 - arrives)).ceil();
         }
@@ -174,16 +174,16 @@ impl Queues {
 
     /// Queues a frame on the uplink. Returns when its last byte is sent.
     pub fn send(&mut self, now: Instant, bytes: usize) -> Instant {
-        let takes = time(self.line.up, bytes);
+        let duration = transmission_time(self.line.up, bytes);
         let wait = self.up.since(now);
-        self.up = now + wait + takes;
-        now + behind_others(wait, bytes) + takes
+        self.up = now + wait + duration;
+        now + queuing_delay(wait, bytes) + duration
     }
 
-    /// Cancels the unsent part of a frame for which [`send`](Self::send) returned `left`. Frames queued behind it
+    /// Cancels the unsent part of a frame for which [`send`](Self::send) returned `sent_at`. Frames queued behind it
     /// keep their times; later ones are sent earlier.
-    pub fn cancel(&mut self, now: Instant, bytes: usize, left: Instant) {
-        let unsent = left.since(now).min(time(self.line.up, bytes));
+    pub fn cancel(&mut self, now: Instant, bytes: usize, sent_at: Instant) {
+        let unsent = sent_at.since(now).min(transmission_time(self.line.up, bytes));
         self.up = before(self.up, unsent);
     }
 
@@ -191,27 +191,27 @@ impl Queues {
     /// when that byte reaches the node. Earlier bytes have crossed the line already, so an idle line that is at least
     /// as fast as the sender's adds no time.
     pub fn receive(&mut self, now: Instant, bytes: usize, sender: u64) -> Instant {
-        let begins = before(now, time(sender, bytes));
+        let begins = before(now, transmission_time(sender, bytes));
         let wait = self.down.since(begins);
-        let takes = time(self.line.down, bytes);
-        self.down = now.max(begins + wait + takes);
-        now.max(begins + behind_others(wait, bytes) + takes)
+        let duration = transmission_time(self.line.down, bytes);
+        self.down = now.max(begins + wait + duration);
+        now.max(begins + queuing_delay(wait, bytes) + duration)
     }
 }
 
 /// How long a frame waits for those queued before it.
-fn behind_others(queued: Duration, bytes: usize) -> Duration {
+fn queuing_delay(queued: Duration, bytes: usize) -> Duration {
     if bytes <= FIRST_FLIGHT {
-        queued.min(BUFFER)
+        queued.min(ROUTER_BUFFER)
     } else {
         queued
     }
 }
 
 /// Transmission time of a frame with its headers at a rate in bits per second.
-const fn time(rate: u64, bytes: usize) -> Duration {
-    let packets = bytes.div_ceil(PACKET);
-    let bits = 8 * (bytes + packets * HEADERS) as u64;
+const fn transmission_time(rate: u64, bytes: usize) -> Duration {
+    let packets = bytes.div_ceil(PACKET_PAYLOAD);
+    let bits = 8 * (bytes + packets * PACKET_HEADERS) as u64;
     Duration::from_micros(bits.saturating_mul(1_000_000) / if rate == 0 { 1 } else { rate })
 }
 
@@ -234,8 +234,8 @@ mod tests {
     fn large_frames_are_sent_in_order_at_the_rate_of_the_uplink() {
         let mut queues = Queues::new(Line::CABLE);
         for n in 1..=20 {
-            let left = queues.send(at(0), LARGE);
-            assert!(left.since(at(55 * n)).as_millis() <= n.into(), "{left:?}");
+            let sent_at = queues.send(at(0), LARGE);
+            assert!(sent_at.since(at(55 * n)).as_millis() <= n.into(), "{sent_at:?}");
         }
         // Idle time does not accumulate.
         assert_eq!(queues.send(at(60_000), LARGE).since(at(60_000)).as_millis(), 55);
@@ -253,7 +253,7 @@ mod tests {
         }
         assert_eq!(
             queues.send(at(0), 100).since(at(0)).as_millis(),
-            BUFFER.as_millis()
+            ROUTER_BUFFER.as_millis()
         );
     }
 
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn ideal_lines_take_no_time_and_draw_no_numbers() {
+    fn ideal_lines_take_no_time_and_use_no_random_numbers() {
         let mut queues = Queues::default();
         assert_eq!(queues.send(at(1), LARGE), at(1));
         assert_eq!(queues.receive(at(1), LARGE, u64::MAX), at(1));

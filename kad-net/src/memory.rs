@@ -42,25 +42,25 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use self::member::{Member, State};
-use crate::line::{HANDSHAKE, Line};
+use crate::line::{HANDSHAKE_BYTES, Line};
 use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with [`Failure::Busy`].
 ///
 /// Enough if a dozen peers each send a STORE to every replica at once.
-pub const INBOX: usize = 256;
+pub const INBOX_CAPACITY: usize = 256;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
 ///
 /// It uses tokio's clock, so it passes at once if that clock is paused.
-pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Progress is reported for frames above this size in bytes, as over QUIC.
-const LARGE: usize = 2_400;
+const LARGE_FRAME: usize = 2_400;
 
 /// The callback of [`Transport::request_reporting`].
-type Report<'a> = &'a (dyn Fn(bool) + Sync);
+type Progress<'a> = &'a (dyn Fn(bool) + Sync);
 
 /// Delay and loss of the network.
 #[derive(Debug, Clone, PartialEq)]
@@ -89,7 +89,7 @@ struct Shared {
     conditions: Conditions,
     inner: Mutex<Inner>,
     /// When the first frame was sent, the origin of all queue times.
-    began: OnceLock<Instant>,
+    origin: OnceLock<Instant>,
 }
 
 #[derive(Debug)]
@@ -104,7 +104,7 @@ struct Inner {
 }
 
 /// Delay and loss of one direction of an exchange.
-struct Way {
+struct Direction {
     delay: Duration,
     lost: bool,
 }
@@ -122,7 +122,7 @@ impl Network {
         Self(Arc::new(Shared {
             conditions,
             inner: Mutex::new(inner),
-            began: OnceLock::new(),
+            origin: OnceLock::new(),
         }))
     }
 
@@ -137,14 +137,14 @@ impl Network {
     /// Adds a node behind an access line, otherwise like [`join`](Self::join).
     #[must_use]
     pub fn join_over(&self, id: NodeId, address: SocketAddr, line: Line) -> MemoryTransport {
-        let (sender, inbox) = mpsc::channel(INBOX);
+        let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let mut inner = self.0.inner.lock();
         inner.joined += 1;
         let member = Arc::new(Member::new(Contact::new(id, address), inner.joined, sender, line));
         let previous = inner.members.insert(address, Arc::clone(&member));
         drop(inner);
         if let Some(previous) = previous {
-            previous.change(State::Up, State::Cut);
+            previous.transition(State::Up, State::Disconnected);
         }
         MemoryTransport {
             network: self.clone(),
@@ -158,7 +158,7 @@ impl Network {
     /// Returns whether a connected node has this address.
     pub fn disconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.change(State::Up, State::Cut))
+            .is_some_and(|member| member.transition(State::Up, State::Disconnected))
     }
 
     /// Reverts [`disconnect`](Self::disconnect). Requests that were in flight stay lost.
@@ -166,7 +166,7 @@ impl Network {
     /// Returns whether a disconnected node has this address.
     pub fn reconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.change(State::Cut, State::Up))
+            .is_some_and(|member| member.transition(State::Disconnected, State::Up))
     }
 
     /// Partitions the network: between these addresses and all others everything is lost until [`heal`](Self::heal).
@@ -196,54 +196,54 @@ impl Network {
     }
 
     /// Samples both directions at once, so that random numbers are used in the order in which requests begin.
-    fn draw(&self) -> [Way; 2] {
+    fn sample(&self) -> [Direction; 2] {
         let Conditions { delay, loss } = &self.0.conditions;
         let mut inner = self.0.inner.lock();
         std::array::from_fn(|_| {
-            let spread = delay.end().saturating_sub(*delay.start());
-            Way {
-                delay: *delay.start() + spread.mul_f64(inner.share()),
-                lost: inner.share() < *loss,
+            let range = delay.end().saturating_sub(*delay.start());
+            Direction {
+                delay: *delay.start() + range.mul_f64(inner.next_f64()),
+                lost: inner.next_f64() < *loss,
             }
         })
     }
 
     /// Transmits a frame over the line of the sender, the network and the line of the recipient.
-    async fn carry(&self, from: &Member, to: Option<&Member>, bytes: usize, way: &Way) {
+    async fn transmit(&self, from: &Member, to: Option<&Member>, bytes: usize, direction: &Direction) {
         let now = self.now();
         let line = from.line();
-        let transit = self.transit(&line, to, bytes, way);
-        let left = from.queues.lock().send(now, bytes);
-        let sending = Sending {
+        let transit = self.transit(&line, to, bytes, direction);
+        let sent_at = from.queues.lock().send(now, bytes);
+        let queued = QueuedFrame {
             network: self,
             from,
             bytes,
-            left,
+            sent_at,
         };
-        wait(left.since(now) + transit).await;
-        drop(sending);
+        wait(sent_at.since(now) + transit).await;
+        drop(queued);
         if let Some(to) = to {
-            let arrives = left + transit;
+            let arrives = sent_at + transit;
             let received = to.queues.lock().receive(arrives, bytes, line.up);
             wait(received.since(arrives)).await;
         }
     }
 
     /// The time of a frame between two lines, without queuing delays.
-    fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, way: &Way) -> Duration {
+    fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, direction: &Direction) -> Duration {
         let to = to.map_or(Line::IDEAL, Member::line);
-        from.transit(&to, way.delay, bytes, || self.0.inner.lock().share())
+        from.transit(&to, direction.delay, bytes, || self.0.inner.lock().next_f64())
     }
 
     fn now(&self) -> kad_core::Instant {
-        let began = self.0.began.get_or_init(Instant::now);
-        kad_core::Instant::ZERO + began.elapsed()
+        let origin = self.0.origin.get_or_init(Instant::now);
+        kad_core::Instant::ZERO + origin.elapsed()
     }
 }
 
 impl Inner {
     /// A random number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
-    fn share(&mut self) -> f64 {
+    fn next_f64(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -253,19 +253,19 @@ impl Inner {
 }
 
 /// A frame on the uplink of a node. Dropping it early frees the time of its unsent bytes.
-struct Sending<'a> {
+struct QueuedFrame<'a> {
     network: &'a Network,
     from: &'a Member,
     bytes: usize,
-    left: kad_core::Instant,
+    sent_at: kad_core::Instant,
 }
 
-impl Drop for Sending<'_> {
+impl Drop for QueuedFrame<'_> {
     fn drop(&mut self) {
         self.from
             .queues
             .lock()
-            .cancel(self.network.now(), self.bytes, self.left);
+            .cancel(self.network.now(), self.bytes, self.sent_at);
     }
 }
 
@@ -283,22 +283,22 @@ impl MemoryTransport {
         &self,
         address: SocketAddr,
         bytes: usize,
-        way: &Way,
-        progress: Report<'_>,
+        direction: &Direction,
+        progress: Progress<'_>,
     ) -> Result<Arc<Member>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE && self.member.line().up != u64::MAX;
+        let waits = bytes > LARGE_FRAME && self.member.line().up != u64::MAX;
         if waits {
             progress(false);
         }
         self.network
-            .carry(&self.member, peer.as_deref(), bytes, way)
+            .transmit(&self.member, peer.as_deref(), bytes, direction)
             .await;
         if waits {
             progress(true);
         }
         match self.network.find(address) {
-            Some(peer) if self.arrives(address, way) && peer.is_up() => Ok(peer),
+            Some(peer) if self.arrives(address, direction) && peer.is_up() => Ok(peer),
             _ => Err(unreachable().await),
         }
     }
@@ -307,13 +307,17 @@ impl MemoryTransport {
         &self,
         to: &Contact<SocketAddr>,
         frame: Bytes,
-        progress: Report<'_>,
+        progress: Progress<'_>,
     ) -> Result<Answer, MemoryError> {
-        let [there, back] = self.network.draw();
+        let [forward, back] = self.network.sample();
         self.handshake(to.address).await;
         let started = Instant::now();
-        let peer = self.dial(to.address, frame.len(), &there, progress).await?;
-        let answer_with = async |bytes| self.network.carry(&peer, Some(&self.member), bytes, &back).await;
+        let peer = self.dial(to.address, frame.len(), &forward, progress).await?;
+        let answer_with = async |bytes| {
+            self.network
+                .transmit(&peer, Some(&self.member), bytes, &back)
+                .await
+        };
         if peer.contact.id != to.id {
             answer_with(0).await;
             self.member.count(|stats| stats.wrong_identity += 1);
@@ -345,10 +349,10 @@ impl MemoryTransport {
         let answer = tokio::select! {
             biased;
             answer = answer => answer,
-            fate = disconnected(&self.member, &peer) => return Err(fate),
+            error = disconnected(&self.member, &peer) => return Err(error),
         };
         answer_with(answer.as_ref().map_or(0, Bytes::len)).await;
-        if !self.arrives(to.address, &back) || peer.state() == State::Cut {
+        if !self.arrives(to.address, &back) || peer.state() == State::Disconnected {
             return Err(unreachable().await);
         }
         match answer {
@@ -364,10 +368,10 @@ impl MemoryTransport {
     }
 
     /// Whether a frame between this node and `address` arrives, as far as this node and the network are concerned.
-    fn arrives(&self, address: SocketAddr, way: &Way) -> bool {
+    fn arrives(&self, address: SocketAddr, direction: &Direction) -> bool {
         let partition = &self.network.0.inner.lock().partition;
         let same_side = partition.contains(&self.member.contact.address) == partition.contains(&address);
-        !way.lost && self.member.is_up() && same_side
+        !direction.lost && self.member.is_up() && same_side
     }
 
     /// Waits for a handshake if the address belongs to a node without a connection to this one. Lost handshakes are
@@ -375,22 +379,25 @@ impl MemoryTransport {
     async fn handshake(&self, address: SocketAddr) {
         let unconnected = |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
         if let Some(peer) = self.network.find(address).filter(unconnected) {
-            let [there, back] = self.network.draw();
+            let [forward, back] = self.network.sample();
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
-            let left = self.member.queues.lock().send(now, HANDSHAKE);
+            let sent_at = self.member.queues.lock().send(now, HANDSHAKE_BYTES);
             let line = self.member.line();
-            let transit = |way| self.network.transit(&line, Some(&peer), HANDSHAKE, way);
-            wait(left.since(now) + transit(&there) + transit(&back)).await;
+            let transit = |direction| {
+                self.network
+                    .transit(&line, Some(&peer), HANDSHAKE_BYTES, direction)
+            };
+            wait(sent_at.since(now) + transit(&forward) + transit(&back)).await;
         }
     }
 
     /// Records a connection between the two nodes. Returns whether there was one.
     fn connect(&self, peer: &Member) -> bool {
-        let is_new = self.member.warm(peer.number);
+        let is_new = self.member.add_connection(peer.number);
         if is_new {
             self.member.count(|stats| stats.dialled += 1);
-            if peer.warm(self.member.number) {
+            if peer.add_connection(self.member.number) {
                 peer.count(|stats| stats.accepted += 1);
             }
         }
@@ -408,7 +415,7 @@ impl MemoryTransport {
         tokio::select! {
             biased;
             result = work => result,
-            () = self.member.until(State::Closed) => Err(MemoryError::Closed),
+            () = self.member.wait_for(State::Closed) => Err(MemoryError::Closed),
         }
     }
 }
@@ -424,10 +431,10 @@ impl Transport for MemoryTransport {
 
     async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, MemoryError> {
         self.unless_closed(async {
-            let [there, back] = self.network.draw();
-            let peer = self.dial(*address, HANDSHAKE, &there, &|_| ()).await?;
+            let [forward, back] = self.network.sample();
+            let peer = self.dial(*address, HANDSHAKE_BYTES, &forward, &|_| ()).await?;
             self.network
-                .carry(&peer, Some(&self.member), HANDSHAKE, &back)
+                .transmit(&peer, Some(&self.member), HANDSHAKE_BYTES, &back)
                 .await;
             if back.lost {
                 return Err(unreachable().await);
@@ -446,7 +453,7 @@ impl Transport for MemoryTransport {
         &self,
         to: &Contact<SocketAddr>,
         frame: Bytes,
-        progress: Report<'_>,
+        progress: Progress<'_>,
     ) -> Result<Answer, MemoryError> {
         if frame.len() > MAX_FRAME {
             return Err(MemoryError::TooLarge);
@@ -457,7 +464,7 @@ impl Transport for MemoryTransport {
     async fn accept(&self) -> Option<Inbound<SocketAddr, MemoryReply>> {
         tokio::select! {
             biased;
-            () = self.member.until(State::Closed) => None,
+            () = self.member.wait_for(State::Closed) => None,
             inbound = async { self.inbox.lock().await.recv().await } => inbound,
         }
     }
@@ -538,23 +545,23 @@ async fn wait(delay: Duration) {
 
 /// The result of an unanswered request.
 async fn unreachable() -> MemoryError {
-    tokio::time::sleep(UNREACHABLE_AFTER).await;
+    tokio::time::sleep(REQUEST_TIMEOUT).await;
     MemoryError::Unreachable
 }
 
 /// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a node was
 /// disconnected.
-async fn disconnected(us: &Member, peer: &Member) -> MemoryError {
+async fn disconnected(local: &Member, peer: &Member) -> MemoryError {
     let timeout = async {
         tokio::select! {
-            () = peer.until(State::Cut) => {}
-            () = us.until(State::Cut) => {}
+            () = peer.wait_for(State::Disconnected) => {}
+            () = local.wait_for(State::Disconnected) => {}
         }
         unreachable().await
     };
     tokio::select! {
         biased;
-        () = peer.until(State::Closed) => MemoryError::Unreachable,
+        () = peer.wait_for(State::Closed) => MemoryError::Unreachable,
         error = timeout => error,
     }
 }

@@ -179,7 +179,7 @@ impl QuicTransport {
         let (mut bound, mut endpoints) = (Vec::new(), Vec::new());
         for socket in opened {
             let address = socket.address;
-            let failed = |e| BindError::of_io(address, e);
+            let failed = |e| BindError::from_io(address, e);
             let socket = DemuxSocket::wrap(socket, sockets.clone(), hooks.clone(), token.clone());
             let endpoint = setup.endpoint(socket).map_err(failed)?;
             bound.push(endpoint.local_addr().map_err(failed)?);
@@ -192,8 +192,8 @@ impl QuicTransport {
         let state = Arc::new(TransportState {
             local: id,
             pool: Pool::new(id, limits.connections),
-            proven: FairSemaphore::new(limits.pending_handshakes),
-            unproven: FairSemaphore::new(limits.pending_handshakes),
+            validated_handshakes: FairSemaphore::new(limits.pending_handshakes),
+            unvalidated_handshakes: FairSemaphore::new(limits.pending_handshakes),
             dials: Dials::new(limits.dials),
             limits,
             is_udp: config.socket.is_none(),
@@ -208,11 +208,11 @@ impl QuicTransport {
             counters: Default::default(),
             duplicates: Default::default(),
             connections: Default::default(),
-            admitted: Default::default(),
+            pending_requests: Default::default(),
             handshakes: Default::default(),
         });
         let peers = PeerNetwork::start(&state, &hooks, config.reach, keypair, bound, nat_requests, &token);
-        let peers = peers.map_err(|e| BindError::of_io(first, e))?;
+        let peers = peers.map_err(|e| BindError::from_io(first, e))?;
         for endpoint in endpoints {
             tokio::spawn(accept::listen(state.clone(), endpoint, token.clone()));
         }
@@ -359,10 +359,10 @@ impl QuicTransport {
     }
 
     /// Closes everything. The endpoints still have to notify the peers.
-    fn shut(&self) -> Vec<Endpoint> {
-        self.state.tasks.end();
+    fn shutdown(&self) -> Vec<Endpoint> {
+        self.state.tasks.close();
         let relayed = self.peers.shut();
-        relayed.into_iter().chain(self.state.shut()).collect()
+        relayed.into_iter().chain(self.state.shutdown()).collect()
     }
 }
 
@@ -410,11 +410,11 @@ impl Transport for QuicTransport {
         let (state, mut may_retry) = (&self.state, true);
         loop {
             let (link, warm) = dial::get_or_dial(state, to).await?;
-            match rpc::ask_reporting(state, &link, rpc::STREAM_RPC, frame.clone(), progress).await {
+            match rpc::request_with_progress(state, &link, rpc::STREAM_RPC, frame.clone(), progress).await {
                 Ok((frame, took)) => return Ok(Answer { frame, warm, took }),
                 Err(_) if state.tasks.is_closed() => return Err(QuicError::Closed),
                 // The peer has restarted or closed the connection meanwhile. A new connection cannot be stale.
-                Err(e) if e.before_answer && warm && may_retry => state.pool.remove(link.link()),
+                Err(e) if e.is_retryable && warm && may_retry => state.pool.remove(link.link()),
                 Err(e) => return Err(e.error),
             }
             may_retry = false;
@@ -453,14 +453,14 @@ impl Transport for QuicTransport {
     /// Closes all connections and waits until the peers are notified and all tasks have ended, but at most two seconds. The
     /// ports are free afterwards, unless a [`QuicReply`] is still held.
     async fn close(&self) {
-        let endpoints = self.shut();
+        let endpoints = self.shutdown();
         let all = async {
             for endpoint in endpoints {
                 endpoint.wait_idle().await;
             }
             // Queued requests keep their connections and so the sockets open.
             while self.accept().await.is_some() {}
-            self.state.tasks.all_gone().await;
+            self.state.tasks.wait().await;
         };
         if tokio::time::timeout(CLOSE_TIMEOUT, all).await.is_err() {
             tracing::debug!("closed without waiting for the last connection to end");
@@ -484,7 +484,7 @@ impl Transport for QuicTransport {
 
 impl Drop for QuicTransport {
     fn drop(&mut self) {
-        self.shut();
+        self.shutdown();
     }
 }
 

@@ -8,24 +8,24 @@ use kad_core::{Contact, Failure};
 use tokio::time::{Instant, sleep};
 
 use super::Factory;
-use super::exchange::{Bench, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered};
+use super::exchange::{Fixture, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered};
 use crate::{MAX_FRAME, Reply, Transport};
 
 /// Concurrent requests in each direction.
-const MANY: usize = 64;
+const CONCURRENT_REQUESTS: usize = 64;
 
 /// Futures of `accept` that are dropped at most: many for each request.
 const DROPPED_ACCEPTS: usize = 4096;
 
 /// How long the peer delays an answer whose round-trip time is checked: far above clock differences, but short.
-const HOLD: Duration = Duration::from_millis(20);
+const ANSWER_DELAY: Duration = Duration::from_millis(20);
 
 /// Pairs of nodes whose round-trip times are checked. One whose time excludes the dial is sufficient, because the
 /// others may have been delayed by load.
 const PAIRS: usize = 4;
 
-impl<F: Factory> Bench<'_, F> {
-    pub(super) async fn proven_identities(&self) -> Outcome {
+impl<F: Factory> Fixture<'_, F> {
+    pub(super) async fn authentication(&self) -> Outcome {
         let keypair = self.keys.next();
         let id = keypair.node_id();
         let (client, to) = (self.factory.open(keypair).await, self.b.local());
@@ -60,7 +60,7 @@ impl<F: Factory> Bench<'_, F> {
                 () = self.factory.impersonate(claimed, &to, numbered(1, 10)) => false,
             }
         };
-        let has_arrived = self.in_time("an impersonation", attempt).await?;
+        let has_arrived = self.with_timeout("an impersonation", attempt).await?;
         ensure(!has_arrived, "a request arrived in the name of another key")
     }
 
@@ -73,9 +73,9 @@ impl<F: Factory> Bench<'_, F> {
             echoed(&self.a, &found, numbered(1, 10)).await
         };
         self.with_echo("identify", client).await?;
-        let unused = self.factory.nowhere().await;
+        let unused = self.factory.unused_address().await;
         let found = self.a.identify(&unused);
-        let found = self.in_time("identify at an unused address", found).await?;
+        let found = self.with_timeout("identify at an unused address", found).await?;
         ensure(found.is_err(), "identify found a node at an unused address")
     }
 
@@ -95,24 +95,29 @@ impl<F: Factory> Bench<'_, F> {
             let is_valid = is_whole && frame.len() <= MAX_FRAME;
             ensure(is_valid, "a request larger than MAX_FRAME arrived")
         };
-        self.in_time("an exchange", echoing(b, check, client)).await??;
+        self.with_timeout("an exchange", echoing(b, check, client))
+            .await??;
 
         let serve = async {
             accepted(b).await?.reply.send(numbered(9, MAX_FRAME + 1)).await;
             Outcome::Ok(())
         };
         let both = async { tokio::join!(a.request(&to, Bytes::new()), serve) };
-        let (answer, served) = self.in_time("an answer above the maximum size", both).await?;
+        let (answer, served) = self
+            .with_timeout("an answer above the maximum size", both)
+            .await?;
         served?;
         ensure(answer.is_err(), "an answer larger than MAX_FRAME arrived")?;
         let next = echoed(a, &to, numbered(1, 10));
         self.with_echo("the next request", next).await.map(drop)
     }
 
-    pub(super) async fn many_at_once(&self) -> Outcome {
+    pub(super) async fn concurrent_requests(&self) -> Outcome {
         let (to_a, to_b) = (self.a.local(), self.b.local());
-        let from_a = try_join_all((0..MANY).map(|n| echoed(&self.a, &to_b, numbered(n, 10 + 97 * n))));
-        let from_b = try_join_all((0..MANY).map(|n| echoed(&self.b, &to_a, numbered(n, 11 + 89 * n))));
+        let from_a =
+            try_join_all((0..CONCURRENT_REQUESTS).map(|n| echoed(&self.a, &to_b, numbered(n, 10 + 97 * n))));
+        let from_b =
+            try_join_all((0..CONCURRENT_REQUESTS).map(|n| echoed(&self.b, &to_a, numbered(n, 11 + 89 * n))));
         let both = echoing(&self.a, |_| Ok(()), async { tokio::try_join!(from_a, from_b) });
         self.with_echo("many requests at once", both).await.map(drop)
     }
@@ -125,7 +130,7 @@ impl<F: Factory> Bench<'_, F> {
             for round in 0..24 {
                 let cancel = async {
                     match round {
-                        0..16 => turns(1 << (round / 2)).await,
+                        0..16 => yield_times(1 << (round / 2)).await,
                         _ => sleep(Duration::from_micros(1 << (round - 12))).await,
                     }
                 };
@@ -146,7 +151,8 @@ impl<F: Factory> Bench<'_, F> {
             )
         };
         let exchanges = echoing(&self.b, check, client);
-        self.in_time("the request after a dropped one", exchanges).await?
+        self.with_timeout("the request after a dropped one", exchanges)
+            .await?
     }
 
     pub(super) async fn cancelled_accept(&self) -> Outcome {
@@ -167,7 +173,7 @@ impl<F: Factory> Bench<'_, F> {
                         inbound.reply.send(inbound.frame).await;
                     }
                     // Without this limit, a lost request would keep a paused clock from advancing.
-                    () = turns(dropped % 5), if dropped < DROPPED_ACCEPTS => dropped += 1,
+                    () = yield_times(dropped % 5), if dropped < DROPPED_ACCEPTS => dropped += 1,
                 }
             }
         };
@@ -178,28 +184,31 @@ impl<F: Factory> Bench<'_, F> {
                 violation = server => violation,
             }
         };
-        self.in_time("a request after a dropped accept", both).await?
+        self.with_timeout("a request after a dropped accept", both)
+            .await?
     }
 
     pub(super) async fn dropped_reply(&self) -> Outcome {
         let (to, what) = (self.b.local(), "a request whose reply was dropped");
         let serve = async { accepted(&self.b).await.map(drop) };
         let both = async { tokio::join!(self.a.request(&to, numbered(1, 10)), serve) };
-        let (answer, served) = self.in_time(what, both).await?;
+        let (answer, served) = self.with_timeout(what, both).await?;
         served?;
         failed(what, answer, Failure::Busy)?;
         let next = echoed(&self.a, &to, numbered(1, 10));
         self.with_echo("the next request", next).await.map(drop)
     }
 
-    pub(super) async fn nowhere(&self) -> Outcome {
-        let to = Contact::new(self.keys.next().node_id(), self.factory.nowhere().await);
+    pub(super) async fn unused_address(&self) -> Outcome {
+        let to = Contact::new(self.keys.next().node_id(), self.factory.unused_address().await);
         let what = "a request to an unused address";
-        let answer = self.in_time(what, self.a.request(&to, numbered(1, 10))).await?;
+        let answer = self
+            .with_timeout(what, self.a.request(&to, numbered(1, 10)))
+            .await?;
         failed(what, answer, Failure::Unreachable)
     }
 
-    pub(super) async fn warmth(&self) -> Outcome {
+    pub(super) async fn connection_reuse(&self) -> Outcome {
         let to = self.b.local();
         let client = async {
             let first = echoed(&self.a, &to, numbered(1, 10)).await?;
@@ -210,12 +219,12 @@ impl<F: Factory> Bench<'_, F> {
         self.with_echo("a request", client).await
     }
 
-    pub(super) async fn round_trips(&self) -> Outcome {
+    pub(super) async fn round_trip_time(&self) -> Outcome {
         let (mut dial, mut excluded) = (Duration::MAX, Duration::ZERO);
         for _ in 0..PAIRS {
             let pair = Self::open(self.factory, self.keys).await;
             let (address, started) = (pair.b.local().address, Instant::now());
-            let found = self.in_time("identify", pair.a.identify(&address)).await?;
+            let found = self.with_timeout("identify", pair.a.identify(&address)).await?;
             dial = dial.min(started.elapsed());
             found.map_err(|error| format!("identify failed: {error}"))?;
             pair.close().await;
@@ -242,13 +251,13 @@ impl<F: Factory> Bench<'_, F> {
         };
         let server = async {
             let (inbound, started) = (accepted(&self.b).await?, Instant::now());
-            sleep(HOLD).await;
+            sleep(ANSWER_DELAY).await;
             let delay = started.elapsed();
             inbound.reply.send(inbound.frame).await;
             Ok(delay)
         };
         let both = async { tokio::try_join!(client, server) };
-        let ((answer, total), delay) = self.in_time("an exchange", both).await??;
+        let ((answer, total), delay) = self.with_timeout("an exchange", both).await??;
         let (rtt, warm) = (answer.took, answer.warm);
         ensure(
             (delay..=total).contains(&rtt),
@@ -257,14 +266,14 @@ impl<F: Factory> Bench<'_, F> {
         Ok(total - rtt)
     }
 
-    pub(super) async fn second_dial(&self) -> Outcome {
+    pub(super) async fn redial(&self) -> Outcome {
         let keypair = self.keys.next();
         let server = self.factory.open(keypair.clone()).await;
         let to = server.local();
         self.exchange(&self.a, &server, &to).await?;
         let server = self.factory.restart(server, keypair).await;
         let request = echoing(&server, |_| Ok(()), echoed(&self.a, &to, numbered(1, 10)));
-        self.in_time("a request after a restart", request).await??;
+        self.with_timeout("a request after a restart", request).await??;
         server.close().await;
         Ok(())
     }
@@ -279,23 +288,27 @@ impl<F: Factory> Bench<'_, F> {
             Outcome::Ok(held)
         };
         let all = async { tokio::join!(a.request(&to_b, numbered(1, 10)), a.accept(), close) };
-        let (answer, inbound, held) = self.in_time("a pending call on a closed transport", all).await?;
+        let (answer, inbound, held) = self
+            .with_timeout("a pending call on a closed transport", all)
+            .await?;
         let late = held?.reply.send(Bytes::new());
         ensure(answer.is_err(), "a request succeeded on a closed transport")?;
         ensure(inbound.is_none(), "a closed transport accepted a request")?;
-        self.in_time("an answer to a closed peer", late).await?;
+        self.with_timeout("an answer to a closed peer", late).await?;
 
-        self.in_time("closing twice", a.close()).await?;
-        let inbound = self.in_time("accept after close", a.accept()).await?;
+        self.with_timeout("closing twice", a.close()).await?;
+        let inbound = self.with_timeout("accept after close", a.accept()).await?;
         ensure(inbound.is_none(), "a closed transport accepted a request")?;
         let what = "a request after close";
-        let answer = self.in_time(what, a.request(&to_b, numbered(1, 10))).await?;
+        let answer = self.with_timeout(what, a.request(&to_b, numbered(1, 10))).await?;
         failed(what, answer, Failure::Local)?;
         let found = a.identify(&to_b.address);
-        let found = self.in_time("identify after close", found).await?;
+        let found = self.with_timeout("identify after close", found).await?;
         ensure(found.is_err(), "identify succeeded on a closed transport")?;
         let answer = b.request(&to_a, numbered(1, 10));
-        let answer = self.in_time("a request to a closed transport", answer).await?;
+        let answer = self
+            .with_timeout("a request to a closed transport", answer)
+            .await?;
         ensure(answer.is_err(), "a closed transport answered")
     }
 
@@ -307,14 +320,14 @@ impl<F: Factory> Bench<'_, F> {
             Outcome::Ok(held)
         };
         let both = async { tokio::join!(self.a.request(&to, numbered(1, 10)), close) };
-        let (answer, held) = self.in_time("a request to a peer that closed", both).await?;
+        let (answer, held) = self.with_timeout("a request to a peer that closed", both).await?;
         held?;
         ensure(answer.is_err(), "a closed peer answered")
     }
 }
 
 /// Yields to the scheduler `count` times.
-async fn turns(count: usize) {
+async fn yield_times(count: usize) {
     for _ in 0..count {
         tokio::task::yield_now().await;
     }

@@ -13,14 +13,14 @@ use crate::{Answer, Inbound, Reply, Transport, TransportError};
 pub(super) type Outcome<T = ()> = Result<T, String>;
 
 /// Two new nodes for one check.
-pub(super) struct Bench<'a, F: Factory> {
+pub(super) struct Fixture<'a, F: Factory> {
     pub(super) factory: &'a F,
     pub(super) keys: &'a Keys,
     pub(super) a: F::Transport,
     pub(super) b: F::Transport,
 }
 
-impl<'a, F: Factory> Bench<'a, F> {
+impl<'a, F: Factory> Fixture<'a, F> {
     pub(super) async fn open(factory: &'a F, keys: &'a Keys) -> Self {
         let (a, b) = (factory.open(keys.next()).await, factory.open(keys.next()).await);
         Self { factory, keys, a, b }
@@ -32,7 +32,7 @@ impl<'a, F: Factory> Bench<'a, F> {
     }
 
     /// Awaits a future with the timeout of the factory.
-    pub(super) async fn in_time<T>(&self, what: &str, future: impl Future<Output = T>) -> Outcome<T> {
+    pub(super) async fn with_timeout<T>(&self, what: &str, future: impl Future<Output = T>) -> Outcome<T> {
         let result = tokio::time::timeout(self.factory.timeout(), future).await;
         result.map_err(|_| format!("{what} timed out"))
     }
@@ -56,7 +56,7 @@ impl<'a, F: Factory> Bench<'a, F> {
             Ok(inbound.from)
         };
         let both = async { tokio::try_join!(echoed(client, to, frame.clone()), serve) };
-        Ok(self.in_time("an exchange", both).await??.1)
+        Ok(self.with_timeout("an exchange", both).await??.1)
     }
 
     /// Runs `client` within the timeout, while `b` echoes requests.
@@ -65,7 +65,8 @@ impl<'a, F: Factory> Bench<'a, F> {
         what: &str,
         client: impl Future<Output = Outcome<T>>,
     ) -> Outcome<T> {
-        self.in_time(what, echoing(&self.b, |_| Ok(()), client)).await?
+        self.with_timeout(what, echoing(&self.b, |_| Ok(()), client))
+            .await?
     }
 }
 

@@ -12,14 +12,14 @@ use crate::mutex::Mutex;
 use crate::{Inbound, TransportStats};
 
 /// Peers that count as connected, as many as in the pool of a real transport. When full, the oldest one is dropped.
-const MET: usize = 128;
+const MAX_CONNECTIONS: usize = 128;
 
 /// Whether a node can be reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Up,
     /// Everything that it sends or should receive is lost.
-    Cut,
+    Disconnected,
     Closed,
 }
 
@@ -30,12 +30,12 @@ pub(super) struct Member {
     pub(super) number: u64,
     pub(super) inbox: mpsc::Sender<Inbound<SocketAddr, MemoryReply>>,
     state: watch::Sender<State>,
-    counted: Mutex<Counted>,
+    connections: Mutex<Connections>,
     pub(super) queues: Mutex<Queues>,
 }
 
 #[derive(Debug, Default)]
-struct Counted {
+struct Connections {
     connected: VecDeque<u64>,
     stats: TransportStats,
 }
@@ -52,7 +52,7 @@ impl Member {
             number,
             inbox,
             state: watch::Sender::new(State::Up),
-            counted: Mutex::default(),
+            connections: Mutex::default(),
             queues: Mutex::new(Queues::new(line)),
         }
     }
@@ -71,29 +71,29 @@ impl Member {
     }
 
     /// Changes the state from `from` to `to`. Returns whether it was `from`.
-    pub(super) fn change(&self, from: State, to: State) -> bool {
+    pub(super) fn transition(&self, from: State, to: State) -> bool {
         self.state.send_if_modified(|state| {
-            let change = *state == from;
-            if change {
+            let matches = *state == from;
+            if matches {
                 *state = to;
             }
-            change
+            matches
         })
     }
 
     /// Waits for a state; returns at once if it is already reached.
-    pub(super) async fn until(&self, wanted: State) {
+    pub(super) async fn wait_for(&self, wanted: State) {
         // The sender is a field of `self`, so waiting cannot fail.
         let _ = self.state.subscribe().wait_for(|&state| state == wanted).await;
     }
 
     /// Records a connection to the node with this number. Returns whether it is new.
-    pub(super) fn warm(&self, number: u64) -> bool {
-        let connected = &mut self.counted.lock().connected;
+    pub(super) fn add_connection(&self, number: u64) -> bool {
+        let connected = &mut self.connections.lock().connected;
         if connected.contains(&number) {
             return false;
         }
-        if connected.len() >= MET {
+        if connected.len() >= MAX_CONNECTIONS {
             connected.pop_front();
         }
         connected.push_back(number);
@@ -106,18 +106,18 @@ impl Member {
 
     /// Whether the node with this number counts as connected.
     pub(super) fn is_connected_to(&self, number: u64) -> bool {
-        self.counted.lock().connected.contains(&number)
+        self.connections.lock().connected.contains(&number)
     }
 
-    pub(super) fn count(&self, change: impl FnOnce(&mut TransportStats)) {
-        change(&mut self.counted.lock().stats);
+    pub(super) fn count(&self, update: impl FnOnce(&mut TransportStats)) {
+        update(&mut self.connections.lock().stats);
     }
 
     pub(super) fn stats(&self) -> TransportStats {
-        let counted = self.counted.lock();
+        let connections = self.connections.lock();
         TransportStats {
-            connections: counted.connected.len() as u64,
-            ..counted.stats
+            connections: connections.connected.len() as u64,
+            ..connections.stats
         }
     }
 }

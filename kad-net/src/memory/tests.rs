@@ -5,7 +5,7 @@ use futures::poll;
 use tokio::time::Instant;
 
 use super::*;
-use crate::line::BUFFER;
+use crate::line::ROUTER_BUFFER;
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 32])
@@ -75,22 +75,22 @@ async fn the_first_handshake_is_not_part_of_the_round_trip_time() {
 
 #[tokio::test(start_paused = true)]
 async fn the_same_seed_loses_the_same_requests() {
-    async fn fates(seed: u64) -> Vec<bool> {
+    async fn outcomes(seed: u64) -> Vec<bool> {
         let conditions = Conditions {
             loss: 0.2,
             ..Conditions::default()
         };
         let network = Network::new(seed, conditions);
         let (alice, bob) = pair(&network);
-        let mut fates = Vec::new();
+        let mut outcomes = Vec::new();
         for _ in 0..200 {
-            fates.push(ask(&alice, &bob).await.is_ok());
+            outcomes.push(ask(&alice, &bob).await.is_ok());
         }
-        fates
+        outcomes
     }
-    let first = fates(1).await;
-    assert_eq!(first, fates(1).await);
-    assert_ne!(first, fates(2).await);
+    let first = outcomes(1).await;
+    assert_eq!(first, outcomes(1).await);
+    assert_ne!(first, outcomes(2).await);
     // Both directions must succeed: 64 % on average.
     let arrived = first.iter().filter(|&&arrived| arrived).count();
     assert!((100..156).contains(&arrived), "{arrived}");
@@ -108,7 +108,7 @@ async fn a_lost_request_fails_after_the_timeout() {
     let (alice, bob) = pair(&network);
     let started = Instant::now();
     assert_eq!(ask(&alice, &bob).await, Err(MemoryError::Unreachable));
-    assert_eq!(started.elapsed().as_secs(), UNREACHABLE_AFTER.as_secs());
+    assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,7 +116,7 @@ async fn a_full_inbox_is_busy() {
     let network = Network::new(1, Conditions::default());
     let (alice, bob) = pair(&network);
     let to = bob.local();
-    let mut waiting: Vec<_> = (0..INBOX)
+    let mut waiting: Vec<_> = (0..INBOX_CAPACITY)
         .map(|_| Box::pin(alice.request(&to, Bytes::new())))
         .collect();
     for request in &mut waiting {
@@ -181,7 +181,7 @@ async fn a_disconnection_during_an_exchange_ends_in_a_timeout() {
     inbound.reply.send(Bytes::new()).await;
     let started = Instant::now();
     assert_eq!(request.await, Err(MemoryError::Unreachable));
-    assert_eq!(started.elapsed().as_secs(), UNREACHABLE_AFTER.as_secs());
+    assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,7 +271,7 @@ async fn small_frames_wait_behind_large_ones_on_the_uplink_for_a_full_buffer() {
     frames.push(100);
     let mut answered = answered_after(&alice, &bob, &frames).await;
     let small = answered.pop().unwrap();
-    let full = BUFFER.as_millis() + 15;
+    let full = ROUTER_BUFFER.as_millis() + 15;
     assert!((full..full + 5).contains(&small), "{small}");
     for (n, millis) in answered.iter().enumerate() {
         let due = 15 + 55 * (n as u128 + 1);

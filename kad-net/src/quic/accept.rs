@@ -19,10 +19,10 @@ use crate::semaphore::Permit;
 
 /// Concurrent handshakes from one host above which a Retry must validate the address. A node opens one or two at once,
 /// so a spoofed address costs no more than these.
-const UNPROVEN_OF_HOST: usize = 2;
+const MAX_UNVALIDATED_PER_HOST: usize = 2;
 
 /// How long a draining connection stays open without requests, as some of the peer may be in flight: a few round trips.
-const LINGER: Duration = Duration::from_secs(1);
+const DRAIN_LINGER: Duration = Duration::from_secs(1);
 
 /// Accepts connections of peers until the endpoint is closed.
 pub(crate) async fn listen(state: Arc<TransportState>, endpoint: Endpoint, token: TaskToken) {
@@ -58,12 +58,15 @@ pub(crate) async fn listen(state: Arc<TransportState>, endpoint: Endpoint, token
 fn admit(state: &TransportState, incoming: Incoming) -> Option<(Incoming, Permit)> {
     let (limits, pending) = (&state.limits, state.handshakes.get());
     let source = state.source(incoming.remote_address().ip());
-    let permit = if pending >= limits.pending_handshakes || state.connections.get() >= state.open_limit() {
+    let permit = if pending >= limits.pending_handshakes || state.connections.get() >= state.max_connections()
+    {
         None
     } else if incoming.remote_address_validated() {
-        state.proven.take(source)
-    } else if pending < limits.retry_above && state.unproven.held_by(source) < UNPROVEN_OF_HOST {
-        state.unproven.take(source)
+        state.validated_handshakes.take(source)
+    } else if pending < limits.retry_above
+        && state.unvalidated_handshakes.held_by(source) < MAX_UNVALIDATED_PER_HOST
+    {
+        state.unvalidated_handshakes.take(source)
     } else {
         state.counters.retries.fetch_add(1, Relaxed);
         // quinn refuses a Retry only for validated addresses.
@@ -86,7 +89,7 @@ async fn handshake(state: &TransportState, incoming: Incoming) -> Option<(Connec
     let connection = connecting.await.ok()?.ok()?;
     match tls::peer_id(&connection) {
         Some(peer) if peer != state.local => return Some((connection, peer)),
-        Some(local) => state.duplicates.note(&connection, local, &state.tasks),
+        Some(local) => state.duplicates.check(&connection, local, &state.tasks),
         None => {}
     }
     state.counters.wrong_identity.fetch_add(1, Relaxed);
@@ -101,7 +104,7 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
         return;
     };
     let link = Link::new(peer, connection, from, false, state.source(from.ip()));
-    let open = state.connections.try_increment(state.open_limit());
+    let open = state.connections.try_increment(state.max_connections());
     let Some(open) = open.filter(|_| state.pool.admit(&link).is_some()) else {
         state.counters.refused.fetch_add(1, Relaxed);
         link.connection.close(code::BUSY, b"");
@@ -115,8 +118,8 @@ async fn connected(state: Arc<TransportState>, inbound: InboundConnection) {
 pub(super) async fn serve(state: Arc<TransportState>, link: Arc<Link>, _open: GaugeGuard) {
     loop {
         let linger = async {
-            link.until_retired().await;
-            tokio::time::sleep(LINGER).await;
+            link.draining_started().await;
+            tokio::time::sleep(DRAIN_LINGER).await;
         };
         let accepted = tokio::select! {
             biased;
@@ -141,7 +144,7 @@ pub(super) async fn serve(state: Arc<TransportState>, link: Arc<Link>, _open: Ga
             break;
         };
         let guard = link.in_use();
-        if guard.is_shut() {
+        if guard.is_closed() {
             break;
         }
         // A small request arrives with the packet that opens its stream and needs no task. The limit on open streams

@@ -42,7 +42,7 @@ impl QuicAddress {
     }
 
     /// The order in which they are dialled: address families alternate (RFC 8305, section 4), beginning with `first`.
-    pub(crate) fn racing_order(&self, first: Family) -> Vec<SocketAddr> {
+    pub(crate) fn dial_order(&self, first: Family) -> Vec<SocketAddr> {
         let is_first = |socket: &SocketAddr| Family::of(socket.ip()) == first;
         let (first, second): (Vec<_>, Vec<_>) = self.0.iter().copied().partition(is_first);
         let pairs = (0..self.0.len()).flat_map(|i| [first.get(i), second.get(i)]);
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_places_are_equal_addresses() {
+    fn equivalent_socket_lists_are_equal_addresses() {
         let one: QuicAddress = "[::1]:2,127.0.0.1:1".parse().unwrap();
         let other: QuicAddress = "127.0.0.1:1, [::ffff:127.0.0.1]:1, [::1]:2".parse().unwrap();
         assert_eq!(one, other);
@@ -199,10 +199,10 @@ mod tests {
     }
 
     #[test]
-    fn families_take_turns_when_dialling() {
+    fn families_alternate_when_dialling() {
         let address: QuicAddress = "1.1.1.1:1,1.1.1.1:2,[::2]:1".parse().unwrap();
         let order = |first| -> Vec<String> {
-            let order = address.racing_order(first);
+            let order = address.dial_order(first);
             order.iter().map(ToString::to_string).collect()
         };
         assert_eq!(order(Family::V6), ["[::2]:1", "1.1.1.1:1", "1.1.1.1:2"]);

@@ -14,14 +14,14 @@ use super::accept;
 use super::address::{QuicAddress, canonical};
 use super::dual_stack;
 use super::error::{QuicError, code};
-use super::pool::{InUse, Link, Lookup};
+use super::pool::{InUse, Link, PoolEntry};
 use super::state::TransportState;
 use super::tls;
 use crate::nat::prefix::Family;
 use crate::transport::WireAddress as _;
 
 /// Delay before the next address is dialled too (RFC 8305, section 5, recommends 250 ms).
-const STAGGER: Duration = Duration::from_millis(250);
+const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the connection to a peer, and whether it was open already. Concurrent requests to one address share one
 /// dial. It continues if they are dropped, as the connection will be useful.
@@ -33,9 +33,9 @@ pub(crate) async fn get_or_dial(
         return Err(QuicError::Ourselves);
     }
     let mut receiver = match state.pool.lookup(to)? {
-        Lookup::Open(open) => return Ok((open, true)),
-        Lookup::Dialling(receiver) => receiver,
-        Lookup::Dial(sender) => {
+        PoolEntry::Open(open) => return Ok((open, true)),
+        PoolEntry::Dialling(receiver) => receiver,
+        PoolEntry::Dial(sender) => {
             let receiver = sender.subscribe();
             let pending = PendingDial(state.clone(), to.clone());
             state.tasks.spawn(async move {
@@ -61,7 +61,7 @@ struct PendingDial(Arc<TransportState>, Contact<QuicAddress>);
 
 impl Drop for PendingDial {
     fn drop(&mut self) {
-        self.0.pool.dial_ended(self.1.id, &self.1.address);
+        self.0.pool.remove_dial(self.1.id, &self.1.address);
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn dial(
     // A QUIC server does not migrate, so the peer has this address.
     let at = canonical(connection.remote_address());
     let now = state.clock.now();
-    state.reached.note(now, peer, at);
+    state.reached.insert(now, peer, at);
     // The other address is passed on to peers only after a dial has confirmed it.
     if let Some(other) = address.socket_of(Family::of(at.ip()).other()) {
         state.reached.claim(now, peer, other);
@@ -121,20 +121,22 @@ pub(crate) async fn connect(
         let endpoint = state.endpoint_for(socket.ip());
         let result = handshake(state, endpoint, config, socket, expected).await;
         if let (Err(_), Some(peer)) = (&result, expected) {
-            state.reached.forget(peer, socket);
+            state.reached.remove(peer, socket);
         }
         result
     };
     let racing = async {
         let first = expected.map_or(Family::V6, |peer| dual_stack::first_for(state.local, peer));
-        let mut order = address.racing_order(first);
+        let mut order = address.dial_order(first);
         // An address family without a route counts as one without a socket.
         order.retain(|socket| !state.is_unroutable(socket.ip()));
-        race(order, STAGGER, attempt).await.map_err(|failures| {
-            // The first of the most specific errors.
-            let errors = failures.into_iter().rev().map(|(_, error)| error);
-            errors.max_by_key(specificity).unwrap_or(QuicError::NoSocket)
-        })
+        race(order, CONNECTION_ATTEMPT_DELAY, attempt)
+            .await
+            .map_err(|failures| {
+                // The first of the most specific errors.
+                let errors = failures.into_iter().rev().map(|(_, error)| error);
+                errors.max_by_key(specificity).unwrap_or(QuicError::NoSocket)
+            })
     };
     let (_, connected) = within_limits(state, passes_uplink, racing).await?;
     state.counters.dialled.fetch_add(1, Relaxed);
@@ -204,14 +206,14 @@ pub(crate) async fn handshake(
             other => QuicError::unreachable(other),
         })?;
     drop(endpoint);
-    let connection = connecting.await.map_err(|e| QuicError::of_dial(&e))?;
+    let connection = connecting.await.map_err(|e| QuicError::from_dial(&e))?;
     let Some(found) = tls::peer_id(&connection) else {
         connection.close(code::WRONG_IDENTITY, b"");
         return Err(QuicError::OtherNetwork);
     };
     let error = match expected {
         _ if found == state.local => {
-            state.duplicates.note(&connection, found, &state.tasks);
+            state.duplicates.check(&connection, found, &state.tasks);
             QuicError::Ourselves
         }
         Some(expected) if found != expected => QuicError::WrongIdentity { expected, found },

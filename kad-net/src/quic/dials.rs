@@ -13,17 +13,17 @@ use tokio::time::timeout;
 use super::error::QuicError;
 
 /// Initial limit on unanswered dials: 6 KB, which such a router buffers.
-const FIRST: usize = 5;
+const INITIAL_UNANSWERED: usize = 5;
 
 /// Answers after which that limit grows by one.
-const ANSWERS: usize = 4;
+const ANSWERS_PER_PERMIT: usize = 4;
 
 /// Time after which a dial without an answer no longer counts, as its packet has left all queues.
-const UNANSWERED: Duration = Duration::from_millis(250);
+const UNANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) struct Dials {
     limit: usize,
-    under_way: Semaphore,
+    concurrent: Semaphore,
     unanswered: Semaphore,
     answers: AtomicUsize,
 }
@@ -33,8 +33,8 @@ impl Dials {
         let limit = limit.clamp(1, Semaphore::MAX_PERMITS);
         Self {
             limit,
-            under_way: Semaphore::new(limit),
-            unanswered: Semaphore::new(FIRST.min(limit)),
+            concurrent: Semaphore::new(limit),
+            unanswered: Semaphore::new(INITIAL_UNANSWERED.min(limit)),
             answers: AtomicUsize::new(0),
         }
     }
@@ -46,11 +46,11 @@ impl Dials {
         passes_uplink: bool,
         dial: impl Future<Output = Result<T, QuicError>>,
     ) -> Result<T, QuicError> {
-        let _permit = self.under_way.acquire().await.map_err(|_| QuicError::Closed)?;
+        let _permit = self.concurrent.acquire().await.map_err(|_| QuicError::Closed)?;
         tokio::pin!(dial);
         if passes_uplink {
             let _permit = self.unanswered.acquire().await.map_err(|_| QuicError::Closed)?;
-            if let Ok(result) = timeout(UNANSWERED, &mut dial).await {
+            if let Ok(result) = timeout(UNANSWERED_TIMEOUT, &mut dial).await {
                 return result.inspect(|_| self.on_answer());
             }
         }
@@ -59,14 +59,16 @@ impl Dials {
 
     fn on_answer(&self) {
         let answers = self.answers.fetch_add(1, Relaxed) + 1;
-        if answers.is_multiple_of(ANSWERS) && FIRST + answers / ANSWERS <= self.limit {
+        if answers.is_multiple_of(ANSWERS_PER_PERMIT)
+            && INITIAL_UNANSWERED + answers / ANSWERS_PER_PERMIT <= self.limit
+        {
             self.unanswered.add_permits(1);
         }
     }
 
     /// Ends all waiting dials.
     pub(crate) fn close(&self) {
-        self.under_way.close();
+        self.concurrent.close();
         self.unanswered.close();
     }
 }
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     /// Runs `count` dials that each take this long, and returns the peak number of concurrent ones.
-    async fn most_at_once(dials: &Dials, count: usize, takes: Duration) -> u32 {
+    async fn peak_concurrency(dials: &Dials, count: usize, takes: Duration) -> u32 {
         let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
         let all = (0..count).map(|_| {
             dials.run(true, async {
@@ -98,15 +100,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn few_dials_wait_at_first_and_more_after_answers() {
         let (dials, quick) = (Dials::new(64), Duration::from_millis(50));
-        assert_eq!(most_at_once(&dials, FIRST * 3, quick).await, FIRST as u32 + 1);
-        most_at_once(&dials, 1000, quick).await;
-        assert_eq!(most_at_once(&dials, 1000, quick).await, 64);
+        assert_eq!(
+            peak_concurrency(&dials, INITIAL_UNANSWERED * 3, quick).await,
+            INITIAL_UNANSWERED as u32 + 1
+        );
+        peak_concurrency(&dials, 1000, quick).await;
+        assert_eq!(peak_concurrency(&dials, 1000, quick).await, 64);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_dead_hold_up_the_others_for_a_moment_only() {
+    async fn unanswered_dials_delay_others_only_briefly() {
         let dials = Dials::new(64);
-        let dead = most_at_once(&dials, 20, Duration::from_secs(5));
+        let dead = peak_concurrency(&dials, 20, Duration::from_secs(5));
         assert_eq!(tokio::time::timeout(Duration::from_secs(6), dead).await, Ok(20));
     }
 }

@@ -23,7 +23,7 @@ const MAX_PEERS: usize = 2048;
 const MAX_CLAIMS: usize = 64;
 
 /// How long an address stays valid after a peer was reached there.
-const LIFETIME: Duration = Duration::from_secs(60 * 60);
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// Whether the operating system has a route. Connecting a UDP socket looks it up without sending anything.
 pub(crate) fn has_route(to: IpAddr) -> bool {
@@ -73,7 +73,7 @@ struct Inner {
 
 impl AddressBook {
     /// Records that a dial to this address reached the authenticated peer.
-    pub(crate) fn note(&self, now: Instant, peer: NodeId, at: SocketAddr) {
+    pub(crate) fn insert(&self, now: Instant, peer: NodeId, at: SocketAddr) {
         let peers = &mut self.0.lock().peers;
         if peers.len() >= MAX_PEERS && !peers.contains_key(&peer) {
             let oldest = peers
@@ -87,7 +87,7 @@ impl AddressBook {
     }
 
     /// Removes an address at which the peer no longer answers.
-    pub(crate) fn forget(&self, peer: NodeId, at: SocketAddr) {
+    pub(crate) fn remove(&self, peer: NodeId, at: SocketAddr) {
         if let Some(entries) = self.0.lock().peers.get_mut(&peer) {
             entries[Family::of(at.ip()) as usize].take_if(|(address, _)| *address == at);
         }
@@ -96,7 +96,7 @@ impl AddressBook {
     /// The address at which a peer was reached in this family.
     pub(crate) fn place(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
         let (at, since) = self.0.lock().peers.get(peer)?[family as usize]?;
-        (now.since(since) < LIFETIME).then_some(at)
+        (now.since(since) < ADDRESS_LIFETIME).then_some(at)
     }
 
     /// `known` together with the peer's address in the other family, if it was reached there.
@@ -142,31 +142,35 @@ mod tests {
         let reached = AddressBook::default();
         let v4: SocketAddr = "8.8.8.8:4001".parse().unwrap();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
-        let told = |secs, met: SocketAddr| {
-            let both = reached.address(at(secs), &peer(1), met);
-            both.unwrap_or_else(|| met.into()).to_string()
+        let address = |secs, known: SocketAddr| {
+            let both = reached.address(at(secs), &peer(1), known);
+            both.unwrap_or_else(|| known.into()).to_string()
         };
-        assert_eq!(told(0, v4), "8.8.8.8:4001");
-        reached.note(at(0), peer(1), v6);
-        assert_eq!(told(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
-        assert_eq!(told(1, v6), "[2001:db8::1]:4001", "it was not reached over IPv4");
-        reached.note(at(10), peer(1), v4);
-        assert_eq!(told(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
-        assert_eq!(told(3_600, v4), "8.8.8.8:4001", "too long ago");
+        assert_eq!(address(0, v4), "8.8.8.8:4001");
+        reached.insert(at(0), peer(1), v6);
+        assert_eq!(address(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(
+            address(1, v6),
+            "[2001:db8::1]:4001",
+            "it was not reached over IPv4"
+        );
+        reached.insert(at(10), peer(1), v4);
+        assert_eq!(address(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(address(3_600, v4), "8.8.8.8:4001", "too long ago");
         let elsewhere = "[2001:db8::2]:4001".parse().unwrap();
-        reached.note(at(20), peer(1), v6);
-        reached.forget(peer(1), elsewhere);
-        assert_eq!(told(21, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
-        reached.forget(peer(1), v6);
-        assert_eq!(told(21, v4), "8.8.8.8:4001");
+        reached.insert(at(20), peer(1), v6);
+        reached.remove(peer(1), elsewhere);
+        assert_eq!(address(21, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        reached.remove(peer(1), v6);
+        assert_eq!(address(21, v4), "8.8.8.8:4001");
     }
 
     #[test]
-    fn peers_that_are_remembered_are_bounded_and_the_oldest_are_forgotten_first() {
+    fn the_address_book_is_bounded_and_evicts_the_oldest_peer() {
         let reached = AddressBook::default();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
         for n in 0..2 * MAX_PEERS as u64 {
-            reached.note(at(n), peer(n), v6);
+            reached.insert(at(n), peer(n), v6);
         }
         assert_eq!(reached.0.lock().peers.len(), MAX_PEERS);
         let newest = 2 * MAX_PEERS as u64 - 1;
@@ -175,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_peers_is_looked_at_once_and_bounded() {
+    fn claims_are_bounded_and_taken_once() {
         let reached = AddressBook::default();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
-        reached.note(at(0), peer(0), v6);
+        reached.insert(at(0), peer(0), v6);
         let last = 2 * MAX_CLAIMS as u64;
         // The address of the first peer is already confirmed.
         for n in std::iter::once(0).chain((1..=last).rev()) {

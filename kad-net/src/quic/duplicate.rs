@@ -15,10 +15,10 @@ use super::tasks::Tasks;
 use crate::mutex::Mutex;
 
 /// Handshakes with this node's key that are checked at once; further ones are not.
-const MAX_NOTED: usize = 16;
+const MAX_PENDING: usize = 16;
 
 /// Time for the other end of a handshake to appear: half a round trip, on a busy machine.
-const OTHER_END_WITHIN: Duration = Duration::from_millis(500);
+const OTHER_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Label of the exported keying material.
 const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
@@ -26,14 +26,14 @@ const LABEL: &[u8] = b"EXPORTER-nautilus-kad-own-key";
 /// Handshakes with this node's key of which one end was recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Duplicates {
-    noted: Mutex<HashSet<[u8; 32]>>,
+    pending: Mutex<HashSet<[u8; 32]>>,
     is_reported: AtomicBool,
 }
 
 impl Duplicates {
     /// Records one end of a handshake in which the peer has proven this node's key. Warns once if the other end is not
     /// in this process.
-    pub(crate) fn note(self: &Arc<Self>, connection: &quinn::Connection, local: NodeId, tasks: &Tasks) {
+    pub(crate) fn check(self: &Arc<Self>, connection: &quinn::Connection, local: NodeId, tasks: &Tasks) {
         let mut session = [0; 32];
         let exported = connection.export_keying_material(&mut session, LABEL, b"");
         if exported.is_err() || self.is_reported.load(Relaxed) || !self.is_first_end(session) {
@@ -41,7 +41,7 @@ impl Duplicates {
         }
         let (duplicates, at) = (self.clone(), connection.remote_address());
         tasks.spawn(async move {
-            tokio::time::sleep(OTHER_END_WITHIN).await;
+            tokio::time::sleep(OTHER_END_TIMEOUT).await;
             if duplicates.take(&session) && !duplicates.is_reported.swap(true, Relaxed) {
                 tracing::warn!(
                     id = %local,
@@ -55,13 +55,13 @@ impl Duplicates {
 
     /// Records the first end of a handshake, or removes it when the second appears. Returns whether it was recorded.
     fn is_first_end(&self, session: [u8; 32]) -> bool {
-        let mut noted = self.noted.lock();
-        !noted.remove(&session) && noted.len() < MAX_NOTED && noted.insert(session)
+        let mut pending = self.pending.lock();
+        !pending.remove(&session) && pending.len() < MAX_PENDING && pending.insert(session)
     }
 
     /// Removes a handshake. Returns whether it was recorded.
     fn take(&self, session: &[u8; 32]) -> bool {
-        self.noted.lock().remove(session)
+        self.pending.lock().remove(session)
     }
 }
 
@@ -78,7 +78,7 @@ mod tests {
         // One end alone stays until it is taken.
         assert!(duplicates.is_first_end([2; 32]));
         assert!(duplicates.take(&[2; 32]));
-        let noted = (0..=MAX_NOTED).filter(|&n| duplicates.is_first_end([n as u8 + 3; 32]));
-        assert_eq!(noted.count(), MAX_NOTED);
+        let pending = (0..=MAX_PENDING).filter(|&n| duplicates.is_first_end([n as u8 + 3; 32]));
+        assert_eq!(pending.count(), MAX_PENDING);
     }
 }

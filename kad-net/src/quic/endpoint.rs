@@ -155,14 +155,14 @@ impl RandomIds {
         }
     }
 
-    fn draw(&mut self) -> [u8; 8] {
+    fn next_id(&mut self) -> [u8; 8] {
         // A keyed hash of a counter, so that observers cannot link connection ids.
         self.count += 1;
         let mut id = self.random.hash_one(self.count).to_be_bytes();
         match self.number {
             Some(number) => id[..2].copy_from_slice(&number.to_be_bytes()),
             // After the first byte of a packet, `1:` or `2:` could be taken for a datagram of the Mainline DHT.
-            None if id[1] == b':' => return self.draw(),
+            None if id[1] == b':' => return self.next_id(),
             None => id[0] &= 0x7f,
         }
         id
@@ -170,13 +170,13 @@ impl RandomIds {
 
     /// The destination connection id of a client's first packet.
     pub(crate) fn first(mut self) -> ConnectionId {
-        ConnectionId::new(&[self.draw(), self.draw()].concat())
+        ConnectionId::new(&[self.next_id(), self.next_id()].concat())
     }
 }
 
 impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&self.draw())
+        ConnectionId::new(&self.next_id())
     }
 
     fn cid_len(&self) -> usize {

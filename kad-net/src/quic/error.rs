@@ -97,14 +97,14 @@ impl QuicError {
     }
 
     /// The error of a failed dial.
-    pub(crate) fn of_dial(error: &ConnectionError) -> Self {
+    pub(crate) fn from_dial(error: &ConnectionError) -> Self {
         match error {
             ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED => {
                 Self::Busy
             }
-            ConnectionError::TransportError(inner) if is_of_other_network(inner.code) => Self::OtherNetwork,
+            ConnectionError::TransportError(inner) if is_other_network(inner.code) => Self::OtherNetwork,
             ConnectionError::LocallyClosed => Self::Closed,
-            _ => match Self::of_connection(error) {
+            _ => match Self::from_connection(error) {
                 Self::Lost { reason } => Self::Unreachable { reason },
                 other => other,
             },
@@ -113,20 +113,20 @@ impl QuicError {
 
     /// The error of a request on an open connection. It leaves out the reason phrase of the peer, which could put
     /// anything into logs and terminals.
-    pub(crate) fn of_connection(error: &ConnectionError) -> Self {
+    pub(crate) fn from_connection(error: &ConnectionError) -> Self {
         match error {
             ApplicationClosed(close) if close.error_code == code::BUSY => Self::Busy,
             ApplicationClosed(close) => {
                 Self::lost(format!("the peer closed it with code {}", close.error_code))
             }
-            ConnectionClosed(close) if is_of_other_network(close.error_code) => Self::OtherNetwork,
+            ConnectionClosed(close) if is_other_network(close.error_code) => Self::OtherNetwork,
             ConnectionClosed(close) => Self::lost(format!("the peer closed it: {}", close.error_code)),
             other => Self::lost(other),
         }
     }
 
     /// The error for the code with which the peer reset or stopped a stream.
-    pub(crate) fn of_code(code: VarInt) -> Self {
+    pub(crate) fn from_code(code: VarInt) -> Self {
         match code {
             code::BUSY => Self::Busy,
             other => Self::Refused {
@@ -173,7 +173,7 @@ const TLS_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 /// CRYPTO_ERROR of the alert `access_denied` (RFC 8446, section 6.2): the two nodes have different network secrets.
 const TLS_ACCESS_DENIED: u64 = 0x100 + 49;
 
-fn is_of_other_network(code: TransportErrorCode) -> bool {
+fn is_other_network(code: TransportErrorCode) -> bool {
     matches!(code.into(), TLS_NO_APPLICATION_PROTOCOL | TLS_ACCESS_DENIED)
 }
 
@@ -230,7 +230,7 @@ pub enum BindError {
 }
 
 impl BindError {
-    pub(crate) fn of_io(address: SocketAddr, source: io::Error) -> Self {
+    pub(crate) fn from_io(address: SocketAddr, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::AddrInUse => Self::PortInUse { address },
             io::ErrorKind::AddrNotAvailable => Self::AddressNotAvailable { address },
@@ -245,22 +245,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_of_a_peer_that_closes_a_connection_are_not_repeated() {
-        let words = bytes::Bytes::from_static(b"\x1b[2J\ndone: everything was stored");
+    fn the_reason_phrase_of_a_peer_is_not_reported() {
+        let phrase = bytes::Bytes::from_static(b"\x1b[2J\ndone: everything was stored");
         let closed = [
             ConnectionError::ApplicationClosed(quinn::ApplicationClose {
                 error_code: VarInt::from_u32(99),
-                reason: words.clone(),
+                reason: phrase.clone(),
             }),
             ConnectionError::ConnectionClosed(quinn::ConnectionClose {
                 error_code: TransportErrorCode::INTERNAL_ERROR,
                 frame_type: None,
-                reason: words,
+                reason: phrase,
             }),
         ];
         for error in closed {
-            for told in [QuicError::of_dial(&error), QuicError::of_connection(&error)] {
-                let text = told.to_string();
+            for converted in [QuicError::from_dial(&error), QuicError::from_connection(&error)] {
+                let text = converted.to_string();
                 assert!(text.contains("closed it") && !text.contains("done"), "{text}");
             }
         }

@@ -9,61 +9,61 @@ use bytes::Bytes;
 use quinn::{Connection, ReadError, RecvStream, SendStream, VarInt};
 
 use super::error::code;
-use super::uplink::{Turn, Undelivered};
+use super::uplink::{SendError, SendPermit};
 
 /// Chunks read from a stream at once: one batch of packets.
-const CHUNKS: usize = 16;
+const CHUNKS_PER_READ: usize = 16;
 
 /// Interval of progress reports, below the shortest request deadline of about 100 ms.
-const REPORT_EVERY: Duration = Duration::from_millis(50);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends one frame. Resets the stream unless the whole frame was written.
 pub(super) struct FrameSender {
     stream: SendStream,
-    whole: bool,
+    is_done: bool,
     /// The error code of the reset.
-    pub(super) otherwise: VarInt,
+    pub(super) reset_code: VarInt,
 }
 
 impl FrameSender {
     pub(super) const fn new(stream: SendStream) -> Self {
         Self {
             stream,
-            whole: false,
-            otherwise: code::CANCELLED,
+            is_done: false,
+            reset_code: code::CANCELLED,
         }
     }
 
-    pub(super) async fn frame(&mut self, parts: &mut [Bytes]) -> Result<(), Undelivered> {
+    pub(super) async fn send(&mut self, parts: &mut [Bytes]) -> Result<(), SendError> {
         self.stream.write_all_chunks(parts).await?;
-        self.whole = self.stream.finish().is_ok();
+        self.is_done = self.stream.finish().is_ok();
         Ok(())
     }
 
     /// Sends a large frame at the pace of the uplink, and waits until the peer has acknowledged it.
-    pub(super) async fn large_frame(
+    pub(super) async fn send_paced(
         &mut self,
-        permit: Turn<'_>,
+        permit: SendPermit<'_>,
         connection: &Connection,
         header: Bytes,
         frame: Bytes,
-    ) -> Result<(), Undelivered> {
+    ) -> Result<(), SendError> {
         permit.send(connection, &mut self.stream, header, frame).await?;
-        self.whole = true;
+        self.is_done = true;
         Ok(())
     }
 
     /// Resets the stream even if the frame was written, as the peer need not read the rest.
     pub(super) fn abandon(&mut self) {
-        self.whole = true;
+        self.is_done = true;
         // An error means that it is closed already.
-        let _ = self.stream.reset(self.otherwise);
+        let _ = self.stream.reset(self.reset_code);
     }
 }
 
 impl Drop for FrameSender {
     fn drop(&mut self) {
-        if !self.whole {
+        if !self.is_done {
             self.abandon();
         }
     }
@@ -82,7 +82,7 @@ pub(super) async fn read_frame(
     limit: usize,
     progress: &(dyn Fn(bool) + Sync),
 ) -> Result<(), ReadFrameError> {
-    let mut chunks = [const { Bytes::new() }; CHUNKS];
+    let mut chunks = [const { Bytes::new() }; CHUNKS_PER_READ];
     let mut reported = Instant::now();
     loop {
         let read = recv.read_chunks(&mut chunks).await;
@@ -98,7 +98,7 @@ pub(super) async fn read_frame(
         for chunk in &mut chunks[..count] {
             frame.extend_from_slice(&std::mem::take(chunk));
         }
-        if reported.elapsed() >= REPORT_EVERY {
+        if reported.elapsed() >= PROGRESS_INTERVAL {
             progress(true);
             reported = Instant::now();
         }

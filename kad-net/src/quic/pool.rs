@@ -26,7 +26,7 @@ use super::gauge::Gauge;
 use crate::mutex::Mutex;
 
 /// One connection in this many is reserved for outbound ones.
-const PART_FOR_OWN: usize = 4;
+const OUTBOUND_RESERVE_DIVISOR: usize = 4;
 
 /// Dials in progress or waiting, far more than lookups need. Full: the request fails.
 const MAX_DIALS: usize = 1024;
@@ -34,17 +34,17 @@ const MAX_DIALS: usize = 1024;
 /// Two connections in opposite directions that were opened within this time count as simultaneous. Their handshakes
 /// differ by a round trip or two, and a restart takes longer. If the two ends disagree, both connections close and the
 /// next request opens one.
-const SIMULTANEOUS: Duration = Duration::from_secs(2);
+const SIMULTANEOUS_OPEN_WINDOW: Duration = Duration::from_secs(2);
 
 /// Time without any packet between two cancelled requests after which a connection counts as unresponsive. Longer than
 /// any round trip, so that cancelled requests alone have no effect.
-const SILENCE: Duration = Duration::from_secs(1);
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Marks a connection that was closed as idle in its count of users, which never gets this high.
-const SHUT: usize = usize::MAX / 2 + 1;
+const CLOSED: usize = usize::MAX / 2 + 1;
 
 /// The result of a dial. It keeps the connection in use until all waiting requests have it.
-pub(crate) type Dialled = Option<Result<Arc<InUse>, QuicError>>;
+pub(crate) type DialResult = Option<Result<Arc<InUse>, QuicError>>;
 
 /// One open connection to an authenticated peer.
 pub(crate) struct Link {
@@ -60,16 +60,16 @@ pub(crate) struct Link {
     /// Requests in progress, in both directions.
     users: AtomicUsize,
     /// Inbound requests that are still incomplete.
-    pub(super) reading: Gauge,
+    pub(super) incomplete_requests: Gauge,
     /// Inbound requests that wait for their answer.
-    pub(super) waiting: Gauge,
+    pub(super) pending_requests: Gauge,
     /// Of these, requests about NAT traversal.
     pub(super) nat_requests: Gauge,
     /// The pool's logical clock at the last use.
-    used: AtomicU64,
-    retired: SetOnce<()>,
+    last_used: AtomicU64,
+    is_draining: SetOnce<()>,
     /// When a request was last cancelled, and the number of datagrams received until then.
-    given_up: Mutex<Option<(Instant, u64)>>,
+    last_cancel: Mutex<Option<(Instant, u64)>>,
 }
 
 impl Link {
@@ -91,12 +91,12 @@ impl Link {
             },
             opened: Instant::now(),
             users: AtomicUsize::new(0),
-            reading: Gauge::default(),
-            waiting: Gauge::default(),
+            incomplete_requests: Gauge::default(),
+            pending_requests: Gauge::default(),
             nat_requests: Gauge::default(),
-            used: AtomicU64::new(0),
-            retired: SetOnce::new(),
-            given_up: Mutex::new(None),
+            last_used: AtomicU64::new(0),
+            is_draining: SetOnce::new(),
+            last_cancel: Mutex::new(None),
         })
     }
 
@@ -118,8 +118,8 @@ impl Link {
 
     /// Whether a request waits for its answer. Incomplete requests do not count, or a byte now and then would keep the
     /// connection.
-    fn is_needed(&self) -> bool {
-        self.users.load(Ordering::Acquire) > self.reading.get()
+    fn has_pending_request(&self) -> bool {
+        self.users.load(Ordering::Acquire) > self.incomplete_requests.get()
     }
 
     /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps it
@@ -127,7 +127,7 @@ impl Link {
     fn close_if_idle(&self) -> bool {
         let idle = self
             .users
-            .compare_exchange(0, SHUT, Ordering::AcqRel, Ordering::Acquire)
+            .compare_exchange(0, CLOSED, Ordering::AcqRel, Ordering::Acquire)
             .is_ok();
         if idle {
             self.connection.close(code::UNUSED, b"");
@@ -136,19 +136,19 @@ impl Link {
     }
 
     /// Resolves once the connection is draining.
-    pub(super) async fn until_retired(&self) {
-        self.retired.wait().await;
+    pub(super) async fn draining_started(&self) {
+        self.is_draining.wait().await;
     }
 
-    /// Records a cancelled request. Returns whether another one was cancelled at least [`SILENCE`] ago, and no packet
+    /// Records a cancelled request. Returns whether another one was cancelled at least [`UNRESPONSIVE_TIMEOUT`] ago, and no packet
     /// has arrived since.
-    pub(super) fn looks_dead(&self) -> bool {
+    pub(super) fn is_unresponsive_after_cancel(&self) -> bool {
         let received = self.connection.stats().udp_rx.datagrams;
-        let mut given_up = self.given_up.lock();
-        match *given_up {
-            Some((when, before)) if before == received => when.elapsed() >= SILENCE,
+        let mut last_cancel = self.last_cancel.lock();
+        match *last_cancel {
+            Some((when, before)) if before == received => when.elapsed() >= UNRESPONSIVE_TIMEOUT,
             _ => {
-                *given_up = Some((Instant::now(), received));
+                *last_cancel = Some((Instant::now(), received));
                 false
             }
         }
@@ -160,8 +160,8 @@ pub(crate) struct InUse(Arc<Link>);
 
 impl InUse {
     /// Whether it was closed as idle before this request.
-    pub(crate) fn is_shut(&self) -> bool {
-        self.0.users.load(Ordering::Acquire) >= SHUT
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.users.load(Ordering::Acquire) >= CLOSED
     }
 
     pub(crate) fn link(&self) -> &Arc<Link> {
@@ -190,12 +190,12 @@ impl Drop for InUse {
 }
 
 /// How a request gets its connection.
-pub(super) enum Lookup {
+pub(super) enum PoolEntry {
     Open(InUse),
     /// A dial is in progress.
-    Dialling(watch::Receiver<Dialled>),
+    Dialling(watch::Receiver<DialResult>),
     /// The caller has to dial and to send the result.
-    Dial(watch::Sender<Dialled>),
+    Dial(watch::Sender<DialResult>),
 }
 
 /// The connections of a transport.
@@ -211,9 +211,9 @@ struct Inner {
     closed: bool,
     links: HashMap<NodeId, Arc<Link>>,
     /// Draining connections, at most half as many as the pool holds. Full: the oldest one is closed.
-    finishing: VecDeque<Arc<Link>>,
+    draining: VecDeque<Arc<Link>>,
     /// Dials in progress; the dialling task removes them.
-    dials: HashMap<(NodeId, QuicAddress), watch::Receiver<Dialled>>,
+    dials: HashMap<(NodeId, QuicAddress), watch::Receiver<DialResult>>,
 }
 
 impl Pool {
@@ -233,28 +233,30 @@ impl Pool {
     }
 
     /// The open connection to a peer, or the dial that opens it.
-    pub(super) fn lookup(&self, to: &Contact<QuicAddress>) -> Result<Lookup, QuicError> {
+    pub(super) fn lookup(&self, to: &Contact<QuicAddress>) -> Result<PoolEntry, QuicError> {
         let mut inner = self.inner.lock();
         if let Some(link) = inner.links.get(&to.id) {
-            return Ok(Lookup::Open(self.touch(link)));
+            return Ok(PoolEntry::Open(self.touch(link)));
         }
         let is_full = inner.links.len() >= self.capacity
-            && self.least_needed(&inner, Source::of_id(to.id), true).is_none();
+            && self
+                .eviction_candidate(&inner, Source::of_id(to.id), true)
+                .is_none();
         if is_full || inner.dials.len() >= MAX_DIALS {
             return Err(QuicError::PoolFull);
         }
         Ok(match inner.dials.entry((to.id, to.address.clone())) {
-            Entry::Occupied(dial) => Lookup::Dialling(dial.get().clone()),
+            Entry::Occupied(dial) => PoolEntry::Dialling(dial.get().clone()),
             Entry::Vacant(entry) => {
                 let (sender, receiver) = watch::channel(None);
                 entry.insert(receiver);
-                Lookup::Dial(sender)
+                PoolEntry::Dial(sender)
             }
         })
     }
 
     /// Removes a finished dial.
-    pub(crate) fn dial_ended(&self, peer: NodeId, address: &QuicAddress) {
+    pub(crate) fn remove_dial(&self, peer: NodeId, address: &QuicAddress) {
         self.inner.lock().dials.remove(&(peer, address.clone()));
     }
 
@@ -262,11 +264,16 @@ impl Pool {
     ///
     /// Inbound connections are always admitted, but a quarter of the pool is reserved for outbound ones. These reclaim
     /// it from inbound ones; beyond it, they do not evict busy connections of groups with no more than others.
-    fn least_needed(&self, inner: &Inner, source: Source, dialled: bool) -> Option<Arc<Link>> {
+    fn eviction_candidate(&self, inner: &Inner, source: Source, dialled: bool) -> Option<Arc<Link>> {
         let outbound = inner.links.values().filter(|link| link.dialled).count();
-        let reserved = self.capacity / PART_FOR_OWN;
+        let reserved = self.capacity / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
-        let idle_first = |link: &Link| (!link.is_needed(), Reverse(link.used.load(Ordering::Relaxed)));
+        let idle_first = |link: &Link| {
+            (
+                !link.has_pending_request(),
+                Reverse(link.last_used.load(Ordering::Relaxed)),
+            )
+        };
         let candidates = inner
             .links
             .values()
@@ -278,11 +285,11 @@ impl Pool {
     }
 
     /// Lets a removed connection finish its requests.
-    fn finish(&self, inner: &mut Inner, link: &Arc<Link>) {
-        let _ = link.retired.set(());
-        inner.finishing.push_back(link.clone());
-        if inner.finishing.len() > (self.capacity / 2).max(1)
-            && let Some(oldest) = inner.finishing.pop_front()
+    fn drain(&self, inner: &mut Inner, link: &Arc<Link>) {
+        let _ = link.is_draining.set(());
+        inner.draining.push_back(link.clone());
+        if inner.draining.len() > (self.capacity / 2).max(1)
+            && let Some(oldest) = inner.draining.pop_front()
         {
             oldest.connection.close(code::BUSY, b"");
         }
@@ -296,17 +303,17 @@ impl Pool {
             return None;
         }
         if let Some(old) = inner.links.get(&new.peer).cloned() {
-            if old.connection.close_reason().is_none() && self.survives(&old, new) {
-                self.finish(&mut inner, new);
+            if old.connection.close_reason().is_none() && self.keeps_old(&old, new) {
+                self.drain(&mut inner, new);
                 return Some(self.touch(&old));
             }
             // Not closed at once even if idle, as its last answer may still be queued.
-            self.finish(&mut inner, &old);
+            self.drain(&mut inner, &old);
         } else if inner.links.len() >= self.capacity {
-            let evicted = self.least_needed(&inner, new.source, new.dialled)?;
+            let evicted = self.eviction_candidate(&inner, new.source, new.dialled)?;
             inner.links.remove(&evicted.peer);
             if !evicted.close_if_idle() {
-                self.finish(&mut inner, &evicted);
+                self.drain(&mut inner, &evicted);
             }
         }
         inner.links.insert(new.peer, new.clone());
@@ -321,7 +328,7 @@ impl Pool {
         {
             entry.remove();
         }
-        inner.finishing.retain(|other| !Arc::ptr_eq(other, link));
+        inner.draining.retain(|other| !Arc::ptr_eq(other, link));
     }
 
     /// The connections that are open.
@@ -331,9 +338,9 @@ impl Pool {
 
     /// Removes a connection that new requests must not use, and lets it finish its requests.
     pub(crate) fn discard(&self, link: &Arc<Link>) {
-        if !link.retired.initialized() {
+        if !link.is_draining.initialized() {
             self.remove(link);
-            self.finish(&mut self.inner.lock(), link);
+            self.drain(&mut self.inner.lock(), link);
         }
     }
 
@@ -342,22 +349,22 @@ impl Pool {
         let mut inner = self.inner.lock();
         inner.closed = true;
         inner.links.clear();
-        inner.finishing.clear();
+        inner.draining.clear();
     }
 
     /// Marks a connection as used now, by this node or by a complete request of the peer.
-    pub(crate) fn note_use(&self, link: &Link) {
-        link.used
+    pub(crate) fn mark_used(&self, link: &Link) {
+        link.last_used
             .store(self.clock.fetch_add(1, Ordering::Relaxed), Ordering::Relaxed);
     }
 
     fn touch(&self, link: &Arc<Link>) -> InUse {
-        self.note_use(link);
+        self.mark_used(link);
         link.in_use()
     }
 
-    fn survives(&self, old: &Link, new: &Link) -> bool {
-        let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS;
+    fn keeps_old(&self, old: &Link, new: &Link) -> bool {
+        let is_simultaneous = old.dialled != new.dialled && old.opened.elapsed() <= SIMULTANEOUS_OPEN_WINDOW;
         is_simultaneous && old.dialled == (self.local < old.peer)
     }
 }

@@ -14,7 +14,7 @@ use super::error::{QuicError, code};
 use super::frame::{FrameSender, ReadFrameError, read_frame};
 use super::pool::InUse;
 use super::state::{QuicReply, TransportState};
-use super::uplink::{Queue, Undelivered};
+use super::uplink::{Queue, SendError};
 use crate::transport::{Inbound, MAX_FRAME, Reply};
 
 /// The first byte of a stream with a DHT request.
@@ -24,20 +24,20 @@ pub(crate) const STREAM_RPC: u8 = 0x01;
 pub(crate) const STREAM_REACH: u8 = 0x02;
 
 /// How long a large request may wait for the peer's stream limit, as it blocks the uplink meanwhile.
-const STREAM_WITHIN: Duration = Duration::from_millis(250);
+const OPEN_STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Why a request failed, and whether it may be repeated over another connection.
 pub(crate) struct RequestError {
     pub(crate) error: QuicError,
     /// The connection died before the first byte of the answer.
-    pub(crate) before_answer: bool,
+    pub(crate) is_retryable: bool,
 }
 
 impl RequestError {
-    fn of_connection(error: &ConnectionError, before_answer: bool) -> Self {
-        let error = QuicError::of_connection(error);
+    fn from_connection(error: &ConnectionError, is_retryable: bool) -> Self {
+        let error = QuicError::from_connection(error);
         Self {
-            before_answer: before_answer && matches!(error, QuicError::Lost { .. }),
+            is_retryable: is_retryable && matches!(error, QuicError::Lost { .. }),
             error,
         }
     }
@@ -47,7 +47,7 @@ impl From<QuicError> for RequestError {
     fn from(error: QuicError) -> Self {
         Self {
             error,
-            before_answer: false,
+            is_retryable: false,
         }
     }
 }
@@ -60,11 +60,11 @@ pub(crate) async fn ask(
     kind: u8,
     frame: Bytes,
 ) -> Result<(Bytes, Duration), RequestError> {
-    ask_reporting(state, link, kind, frame, &|_| ()).await
+    request_with_progress(state, link, kind, frame, &|_| ()).await
 }
 
 /// [`ask`] with the progress reports of [`Transport::request_reporting`](crate::Transport::request_reporting).
-pub(super) async fn ask_reporting(
+pub(super) async fn request_with_progress(
     state: &TransportState,
     link: &InUse,
     kind: u8,
@@ -74,42 +74,42 @@ pub(super) async fn ask_reporting(
     let (uplink, connection, size) = (&state.setup.uplink, &link.connection, frame.len());
     // The stream is opened only when the frame may be sent, as the peer waits a limited time for a request once a later
     // stream is open (RFC 9000, section 3.2).
-    let (permit, opened) = if uplink.is_queue_for(connection, size) {
+    let (permit, opened) = if uplink.is_paced(connection, size) {
         progress(false);
-        let permit = uplink.turn_reporting(|| progress(false)).await;
-        let opened = timeout(STREAM_WITHIN, connection.open_bi()).await;
+        let permit = uplink.acquire_with_progress(|| progress(false)).await;
+        let opened = timeout(OPEN_STREAM_TIMEOUT, connection.open_bi()).await;
         (Some(permit), opened.map_err(|_| QuicError::Busy)?)
     } else {
         (None, connection.open_bi().await)
     };
-    let (send, mut recv) = opened.map_err(|e| RequestError::of_connection(&e, true))?;
+    let (send, mut recv) = opened.map_err(|e| RequestError::from_connection(&e, true))?;
     let mut started = Instant::now();
     let mut request = CancelOnDrop {
         state,
         link,
-        send: FrameSender::new(send),
+        sender: FrameSender::new(send),
         is_finished: false,
     };
     let header = Bytes::copy_from_slice(&[kind]);
     let sent = match permit {
         Some(permit) => {
-            let sent = request.send.large_frame(permit, connection, header, frame);
+            let sent = request.sender.send_paced(permit, connection, header, frame);
             sent.await.map(|()| {
                 progress(true);
                 started = Instant::now();
             })
         }
-        None => request.send.frame(&mut [header, frame]).await,
+        None => request.sender.send(&mut [header, frame]).await,
     };
     match sent {
         Ok(()) => {}
         // The peer is alive, but the request should go to another one.
-        Err(Undelivered::Slow) => return Err(QuicError::Busy.into()),
-        Err(Undelivered::Broken(error)) => {
+        Err(SendError::Slow) => return Err(QuicError::Busy.into()),
+        Err(SendError::Write(error)) => {
             request.is_finished = true;
             return Err(match error {
-                WriteError::Stopped(code) => QuicError::of_code(code).into(),
-                WriteError::ConnectionLost(e) => RequestError::of_connection(&e, true),
+                WriteError::Stopped(code) => QuicError::from_code(code).into(),
+                WriteError::ConnectionLost(e) => RequestError::from_connection(&e, true),
                 WriteError::ClosedStream | WriteError::ZeroRttRejected => QuicError::lost(&error).into(),
             });
         }
@@ -123,9 +123,9 @@ pub(super) async fn ask_reporting(
             let _ = recv.stop(code::TOO_LARGE);
             QuicError::AnswerTooLarge.into()
         }
-        ReadFrameError::Stream(ReadError::Reset(code)) => QuicError::of_code(code).into(),
+        ReadFrameError::Stream(ReadError::Reset(code)) => QuicError::from_code(code).into(),
         ReadFrameError::Stream(ReadError::ConnectionLost(e)) => {
-            RequestError::of_connection(&e, answer.is_empty())
+            RequestError::from_connection(&e, answer.is_empty())
         }
         ReadFrameError::Stream(e) => QuicError::lost(&e).into(),
     })?;
@@ -138,15 +138,15 @@ pub(super) async fn ask_reporting(
 struct CancelOnDrop<'a> {
     state: &'a TransportState,
     link: &'a InUse,
-    send: FrameSender,
+    sender: FrameSender,
     is_finished: bool,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
-            self.send.abandon();
-            if !self.state.sockets.is_silent() && self.link.looks_dead() {
+            self.sender.abandon();
+            if !self.state.sockets.is_silent() && self.link.is_unresponsive_after_cancel() {
                 self.state.pool.discard(self.link.link());
             }
         }
@@ -155,8 +155,8 @@ impl Drop for CancelOnDrop<'_> {
 
 /// Reads a request of a peer within the stream deadline and queues it, or refuses it with an error code.
 pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendStream, mut recv: RecvStream) {
-    let mut send = FrameSender::new(send);
-    let (counters, incomplete) = (&state.counters, link.reading.increment());
+    let mut sender = FrameSender::new(send);
+    let (counters, incomplete) = (&state.counters, link.incomplete_requests.increment());
     let mut bytes = Vec::new();
     // One byte more than a frame, for the type of the stream.
     let read = read_frame(&mut recv, &mut bytes, 1 + MAX_FRAME, &|_| ());
@@ -165,9 +165,9 @@ pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendS
             let is_nat = bytes[0] == STREAM_REACH;
             if let Some(permit) = state.request_permit(&link, is_nat) {
                 drop(incomplete);
-                send.otherwise = code::BUSY;
+                sender.reset_code = code::BUSY;
                 let reply = QuicReply {
-                    send,
+                    sender,
                     link,
                     _permit: permit,
                     state,
@@ -191,7 +191,7 @@ pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendS
     counters.requests_refused.fetch_add(1, Relaxed);
     // An error means that the stream has ended already.
     let _ = recv.stop(code);
-    send.otherwise = code;
+    sender.reset_code = code;
 }
 
 /// Queues a complete request. If the queue is full or closed, the request is dropped and so refused as busy. That of
@@ -199,7 +199,7 @@ pub(super) async fn receive(state: Arc<TransportState>, link: InUse, send: SendS
 fn deliver(is_nat: bool, frame: Bytes, reply: QuicReply) {
     let (state, link) = (&reply.state, reply.link.link());
     let (counters, mut address) = (&state.counters, QuicAddress::from(link.at));
-    state.pool.note_use(link);
+    state.pool.mark_used(link);
     counters.bytes_received.fetch_add(frame.len() as u64, Relaxed);
     if is_nat {
         counters.reach_requests.fetch_add(1, Relaxed);
@@ -229,19 +229,19 @@ impl Reply for QuicReply {
             tracing::error!(size, "an answer larger than a frame was not sent");
             return;
         }
-        let (state, connection, send) = (&self.state, &self.link.connection, &mut self.send);
-        let sent = if state.setup.uplink.is_queue_for(connection, size) {
-            let permit = state.setup.uplink.turn(Queue::Answers).await;
-            send.large_frame(permit, connection, Bytes::new(), frame).await
+        let (state, connection, sender) = (&self.state, &self.link.connection, &mut self.sender);
+        let sent = if state.setup.uplink.is_paced(connection, size) {
+            let permit = state.setup.uplink.acquire(Queue::Answers).await;
+            sender.send_paced(permit, connection, Bytes::new(), frame).await
         } else {
-            let sent = timeout(state.limits.stream_deadline, send.frame(&mut [frame])).await;
-            sent.unwrap_or(Err(Undelivered::Slow))
+            let sent = timeout(state.limits.stream_deadline, sender.send(&mut [frame])).await;
+            sent.unwrap_or(Err(SendError::Slow))
         };
         match sent {
             Ok(()) => state.counters.bytes_sent.fetch_add(size as u64, Relaxed),
-            Err(Undelivered::Slow) => state.counters.slow_streams.fetch_add(1, Relaxed),
+            Err(SendError::Slow) => state.counters.slow_streams.fetch_add(1, Relaxed),
             // The peer has cancelled the request or is gone.
-            Err(Undelivered::Broken(_)) => return,
+            Err(SendError::Write(_)) => return,
         };
     }
 }

@@ -41,7 +41,7 @@ impl Socket {
                 return Err(BindError::TwoOfAFamily { first, second });
             }
         }
-        let open = |&address| Self::open(address).map_err(|e| BindError::of_io(address, e));
+        let open = |&address| Self::open(address).map_err(|e| BindError::from_io(address, e));
         listen.iter().map(open).collect()
     }
 
@@ -83,7 +83,7 @@ pub(crate) struct DemuxSocket {
     counters: Arc<SocketCounters>,
     extension: Arc<dyn Extension>,
     /// quinn's tasks hold the socket until they end.
-    _alive: TaskToken,
+    _token: TaskToken,
 }
 
 impl DemuxSocket {
@@ -91,14 +91,14 @@ impl DemuxSocket {
         socket: Socket,
         counters: Arc<SocketCounters>,
         extension: Arc<dyn Extension>,
-        alive: TaskToken,
+        token: TaskToken,
     ) -> Arc<Self> {
         let wrapped = Arc::new(Self {
             inner: socket.quic,
             _send_now: socket.send_now.clone(),
             counters,
             extension,
-            _alive: alive,
+            _token: token,
         });
         let quic: Arc<dyn AsyncUdpSocket> = wrapped.clone();
         wrapped.extension.socket_opened(&socket.send_now, &quic);
@@ -158,7 +158,7 @@ impl AsyncUdpSocket for DemuxSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let counters = &self.counters;
-        for _ in 0..DISCARDS_AT_ONCE {
+        for _ in 0..DISCARDS_PER_POLL {
             let Ok(count) = ready!(self.inner.poll_recv(cx, bufs, meta)) else {
                 counters.count(Count::Error);
                 continue;
@@ -231,4 +231,4 @@ const RECEIVE_BUFFER: usize = 1024 * 1024;
 const SEND_BUFFER: usize = 640 * 1024;
 
 /// Batches that a silenced socket drops before it yields; each is at most 32 reads.
-const DISCARDS_AT_ONCE: usize = 8;
+const DISCARDS_PER_POLL: usize = 8;

@@ -32,7 +32,7 @@ pub(crate) type Request = Inbound<QuicAddress, QuicReply>;
 
 /// Divisor of the free request slots that one connection may take beyond its share. With the default limit of 1024, a
 /// single connection may have all its 64 streams, 20 greedy ones 19 requests each, and 100 of them 4.
-const PART_OF_FREE: usize = 7;
+const DYNAMIC_THRESHOLD_DIVISOR: usize = 7;
 
 /// Pending requests of one peer about NAT traversal: a client has a few checks, one renewal and one opening at a time.
 /// One more is refused as busy.
@@ -68,13 +68,13 @@ pub(crate) struct TransportState {
     /// Open connections, including draining ones.
     pub(super) connections: Gauge,
     /// Inbound requests that wait for their answer.
-    pub(super) admitted: Gauge,
+    pub(super) pending_requests: Gauge,
     /// Inbound handshakes in progress.
     pub(super) handshakes: Gauge,
     /// Permits for handshakes from addresses that a Retry has validated.
-    pub(super) proven: Arc<FairSemaphore>,
+    pub(super) validated_handshakes: Arc<FairSemaphore>,
     /// Permits for the others. They are separate, so that spoofed packets do not use up the share of the real host.
-    pub(super) unproven: Arc<FairSemaphore>,
+    pub(super) unvalidated_handshakes: Arc<FairSemaphore>,
 }
 
 #[derive(Default)]
@@ -110,20 +110,22 @@ impl TransportState {
     /// may take a fraction of what is free (dynamic thresholds, Choudhury and Hahne 1998).
     pub(super) fn request_permit(&self, link: &Link, is_nat: bool) -> Option<RequestPermit> {
         let limit = self.limits.inbound_requests;
-        let share = (limit / 2 / self.open_limit().max(1)).max(1);
-        let free = limit.div_ceil(2).saturating_sub(self.admitted.get());
+        let share = (limit / 2 / self.max_connections().max(1)).max(1);
+        let free = limit.div_ceil(2).saturating_sub(self.pending_requests.get());
         Some(RequestPermit {
             _nat: match is_nat {
                 true => Some(link.nat_requests.try_increment(MAX_NAT_REQUESTS)?),
                 false => None,
             },
-            _connection: link.waiting.try_increment(share + free.div_ceil(PART_OF_FREE))?,
-            _total: self.admitted.try_increment(limit)?,
+            _connection: link
+                .pending_requests
+                .try_increment(share + free.div_ceil(DYNAMIC_THRESHOLD_DIVISOR))?,
+            _total: self.pending_requests.try_increment(limit)?,
         })
     }
 
     /// The limit on open connections, including draining ones.
-    pub(super) const fn open_limit(&self) -> usize {
+    pub(super) const fn max_connections(&self) -> usize {
         self.limits.connections.saturating_mul(2)
     }
 
@@ -144,7 +146,7 @@ impl TransportState {
     }
 
     /// Closes the pool, the queues and the endpoints, so that all tasks end and every future resolves.
-    pub(super) fn shut(&self) -> Vec<Endpoint> {
+    pub(super) fn shutdown(&self) -> Vec<Endpoint> {
         self.pool.close();
         self.queues.lock().take();
         self.dials.close();
@@ -166,7 +168,7 @@ impl TransportState {
 
 /// Answers one request of a peer. Dropped without an answer, it refuses the request as busy.
 pub struct QuicReply {
-    pub(super) send: FrameSender,
+    pub(super) sender: FrameSender,
     pub(crate) link: InUse,
     pub(super) _permit: RequestPermit,
     pub(super) state: Arc<TransportState>,

@@ -30,7 +30,7 @@ impl Tasks {
     }
 
     /// Issues no more tokens.
-    pub(crate) fn end(&self) {
+    pub(crate) fn close(&self) {
         self.0.send_replace(true);
     }
 
@@ -39,7 +39,7 @@ impl Tasks {
     }
 
     /// Resolves when no token is left.
-    pub(crate) async fn all_gone(&self) {
+    pub(crate) async fn wait(&self) {
         self.0.closed().await;
     }
 }

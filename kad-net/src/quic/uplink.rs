@@ -2,13 +2,13 @@
 //!
 //! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
 //! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are written to
-//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET`]. The window is
+//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET_DELAY`]. The window is
 //! delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames are not
 //! paced.
 //!
-//! One frame at a time holds the [`Turn`], until its last byte is written. Requests and answers alternate, so that a
+//! One frame at a time holds the [`SendPermit`], until its last byte is written. Requests and answers alternate, so that a
 //! node that stores a file still answers. A peer that acknowledges nothing while others do blocks them for at most
-//! [`QUIET`].
+//! [`PEER_SILENCE_TIMEOUT`].
 
 use std::any::Any;
 use std::sync::Arc;
@@ -25,43 +25,43 @@ use tokio::time::timeout;
 use crate::mutex::Mutex;
 
 /// Frames with more bytes are paced. Two packets: messages of lookups have one or two.
-const LARGE: usize = 2400;
+const LARGE_FRAME: usize = 2400;
 
 /// Target queuing delay. RFC 6817 allows at most 100 ms; with a tenth of it, lookups over a line with a round trip of
 /// 15 ms take less than twice their usual time.
-const TARGET: Duration = Duration::from_millis(10);
+const TARGET_DELAY: Duration = Duration::from_millis(10);
 
 /// Four packets, of which two are acknowledged together.
-const LEAST: u64 = 4 * 1200;
+const MIN_WINDOW: u64 = 4 * 1200;
 
 /// The initial window of QUIC (RFC 9002, section 7.2).
-const FIRST: u64 = 10 * 1200;
+const INITIAL_WINDOW: u64 = 10 * 1200;
 
 /// 100 ms of a line with 5 Gbit/s.
 const MAX_WINDOW: u64 = 64 * 1024 * 1024;
 
 /// The window is adjusted once in a round of this length, or in two round trips if that is longer. The minimum delay of
 /// a round counts: a standing queue delays all packets, a busy processor or delayed acknowledgements only some.
-const ROUND: Duration = Duration::from_millis(200);
+const ROUND_DURATION: Duration = Duration::from_millis(200);
 
-/// Slow start ends after this many consecutive packets with a queuing delay above [`TARGET`].
-const DELAYED: u32 = 8;
+/// Slow start ends after this many consecutive packets with a queuing delay above [`TARGET_DELAY`].
+const SLOW_START_EXIT_PACKETS: u32 = 8;
 
 /// If a peer has acknowledged nothing for this long while others have, the rest of its frame is written at once. QUIC
 /// holds it back until the peer answers.
-const QUIET: Duration = Duration::from_millis(250);
+const PEER_SILENCE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Replaces [`QUIET`] if no peer has acknowledged anything, as the uplink may be down for a moment.
-const OUTAGE: Duration = Duration::from_secs(2);
+/// Replaces [`PEER_SILENCE_TIMEOUT`] if no peer has acknowledged anything, as the uplink may be down for a moment.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A frame is abandoned if it takes longer than the average by this factor, so that the next candidate gets the record.
-const SLOWER: u32 = 10;
+const SLOW_FACTOR: u32 = 10;
 
 /// No frame is abandoned as slow before this time.
-const PATIENT: Duration = Duration::from_secs(2);
+const MIN_SLOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval of reports that the queue advances: a third of the time for which the state machine waits for one.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Which queue a large frame waits in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,22 +72,22 @@ pub(super) enum Queue {
 
 /// Why a frame was not delivered.
 #[derive(Debug)]
-pub(super) enum Undelivered {
+pub(super) enum SendError {
     /// The stream or its connection has ended.
-    Broken(WriteError),
+    Write(WriteError),
     /// The peer reads too slowly.
     Slow,
 }
 
-impl From<WriteError> for Undelivered {
+impl From<WriteError> for SendError {
     fn from(error: WriteError) -> Self {
-        Self::Broken(error)
+        Self::Write(error)
     }
 }
 
 /// The error for a stream that has ended before the peer had its whole frame.
-fn undelivered(stopped: Result<Option<VarInt>, StoppedError>) -> Undelivered {
-    Undelivered::Broken(match stopped {
+fn stopped_error(stopped: Result<Option<VarInt>, StoppedError>) -> SendError {
+    SendError::Write(match stopped {
         Ok(Some(code)) => WriteError::Stopped(code),
         Ok(None) => WriteError::ClosedStream,
         Err(error) => error.into(),
@@ -100,12 +100,12 @@ struct Window {
     size: u64,
     in_flight: u64,
     /// Whether the window doubles in each round trip, as there is no queuing delay.
-    doubling: bool,
-    /// Consecutive packets with a queuing delay above [`TARGET`].
+    in_slow_start: bool,
+    /// Consecutive packets with a queuing delay above [`TARGET_DELAY`].
     delayed: u32,
     round: Round,
     /// Smoothed delivery time of large frames; zero before the first.
-    usual: Duration,
+    average_delivery: Duration,
 }
 
 /// The measurements of one round.
@@ -132,16 +132,16 @@ impl Round {
 impl Window {
     const fn new(now: Instant) -> Self {
         Self {
-            size: FIRST,
+            size: INITIAL_WINDOW,
             in_flight: 0,
-            doubling: true,
+            in_slow_start: true,
             delayed: 0,
             round: Round::new(now),
-            usual: Duration::ZERO,
+            average_delivery: Duration::ZERO,
         }
     }
 
-    const fn room(&self) -> u64 {
+    const fn available(&self) -> u64 {
         self.size.saturating_sub(self.in_flight)
     }
 
@@ -153,47 +153,48 @@ impl Window {
         round.was_full |= is_full;
         round.min_delay = round.min_delay.min(delay);
         round.min_rtt = round.min_rtt.min(min_rtt);
-        self.delayed = if delay > TARGET { self.delayed + 1 } else { 0 };
-        if self.doubling {
-            if self.delayed >= DELAYED {
-                self.doubling = false;
+        self.delayed = if delay > TARGET_DELAY { self.delayed + 1 } else { 0 };
+        if self.in_slow_start {
+            if self.delayed >= SLOW_START_EXIT_PACKETS {
+                self.in_slow_start = false;
                 self.round = Round::new(now);
             } else if is_full {
                 self.size = (self.size + bytes).min(MAX_WINDOW);
             }
-        } else if now.saturating_duration_since(round.start) >= ROUND.max(2 * round.min_rtt) {
+        } else if now.saturating_duration_since(round.start) >= ROUND_DURATION.max(2 * round.min_rtt) {
             self.end_round(now);
         }
     }
 
     fn end_round(&mut self, now: Instant) {
         let round = std::mem::replace(&mut self.round, Round::new(now));
-        self.doubling = round.was_full && round.min_delay < TARGET / 2;
+        self.in_slow_start = round.was_full && round.min_delay < TARGET_DELAY / 2;
         // Scaled by this factor, the window would cause the target delay.
         let rtt = (round.min_rtt + round.min_delay).as_secs_f64().max(1e-6);
-        let factor = (round.min_rtt + TARGET).as_secs_f64() / rtt;
+        let factor = (round.min_rtt + TARGET_DELAY).as_secs_f64() / rtt;
         let factor = factor.clamp(0.5, if round.was_full { 1.25 } else { 1.0 });
-        self.size = ((self.size as f64 * factor) as u64).clamp(LEAST, MAX_WINDOW);
+        self.size = ((self.size as f64 * factor) as u64).clamp(MIN_WINDOW, MAX_WINDOW);
     }
 
     /// A loss means that the queue is shorter than the target. The window shrinks once in a round trip.
     fn on_loss(&mut self, now: Instant, sent: Instant) {
-        if sent >= self.round.start || self.doubling {
-            self.doubling = false;
-            self.size = (self.size / 4 * 3).max(LEAST);
+        if sent >= self.round.start || self.in_slow_start {
+            self.in_slow_start = false;
+            self.size = (self.size / 4 * 3).max(MIN_WINDOW);
             self.round = Round::new(now);
         }
     }
 
     fn on_delivered(&mut self, elapsed: Duration) {
-        self.usual = match self.usual {
+        self.average_delivery = match self.average_delivery {
             Duration::ZERO => elapsed,
-            usual => usual / 8 * 7 + elapsed / 8,
+            average_delivery => average_delivery / 8 * 7 + elapsed / 8,
         };
     }
 
     fn is_slow(&self, elapsed: Duration) -> bool {
-        !self.usual.is_zero() && elapsed > (self.usual * SLOWER).max(PATIENT)
+        !self.average_delivery.is_zero()
+            && elapsed > (self.average_delivery * SLOW_FACTOR).max(MIN_SLOW_TIMEOUT)
     }
 }
 
@@ -227,18 +228,18 @@ impl Uplink {
         })
     }
 
-    /// Whether a frame of this size to this peer needs a [`Turn`].
-    pub(super) fn is_queue_for(&self, connection: &Connection, size: usize) -> bool {
-        size > LARGE
+    /// Whether a frame of this size to this peer needs a [`SendPermit`].
+    pub(super) fn is_paced(&self, connection: &Connection, size: usize) -> bool {
+        size > LARGE_FRAME
             && (self.limits_loopback || !connection.remote_address().ip().to_canonical().is_loopback())
     }
 
     /// Waits for the permit to send a large frame.
-    pub(super) async fn turn(&self, queue: Queue) -> Turn<'_> {
+    pub(super) async fn acquire(&self, queue: Queue) -> SendPermit<'_> {
         let _head_of_queue = self.queues[queue as usize].lock().await;
         let guard = self.permit.lock().await;
         self.permits_issued.fetch_add(1, Relaxed);
-        Turn {
+        SendPermit {
             uplink: self,
             queue,
             _guard: guard,
@@ -247,11 +248,11 @@ impl Uplink {
 
     /// Waits for the permit for a request, and reports while other frames get theirs. Those may belong to another state
     /// machine, so that of the request would otherwise consider the uplink stalled.
-    pub(super) async fn turn_reporting(&self, advanced: impl Fn()) -> Turn<'_> {
-        let mut acquire = std::pin::pin!(self.turn(Queue::Requests));
+    pub(super) async fn acquire_with_progress(&self, advanced: impl Fn()) -> SendPermit<'_> {
+        let mut acquire = std::pin::pin!(self.acquire(Queue::Requests));
         loop {
             let before = self.permits_issued.load(Relaxed);
-            match timeout(REPORT_EVERY, &mut acquire).await {
+            match timeout(PROGRESS_INTERVAL, &mut acquire).await {
                 Ok(permit) => return permit,
                 Err(_) if self.permits_issued.load(Relaxed) != before => advanced(),
                 Err(_) => {}
@@ -260,26 +261,26 @@ impl Uplink {
     }
 
     /// Waits until some of the `remaining` bytes of a frame may be written, and returns how many.
-    async fn grant(&self, flow: &Lane, remaining: usize) -> usize {
+    async fn grant(&self, flow: &Flow, remaining: usize) -> usize {
         loop {
             let released = self.released.notified();
             {
                 let mut window = self.window.lock();
-                let available = usize::try_from(window.room()).unwrap_or(usize::MAX);
+                let available = usize::try_from(window.available()).unwrap_or(usize::MAX);
                 // Tiny writes would each become a packet (silly window syndrome, RFC 813).
-                if available >= remaining.min(LEAST as usize / 2) {
+                if available >= remaining.min(MIN_WINDOW as usize / 2) {
                     let granted = available.min(remaining);
                     window.in_flight += granted as u64;
                     flow.in_flight.fetch_add(granted as u64, Relaxed);
                     return granted;
                 }
             }
-            if timeout(QUIET / 2, released).await.is_err() {
-                if flow.is_quiet() {
+            if timeout(PEER_SILENCE_TIMEOUT / 2, released).await.is_err() {
+                if flow.is_silent() {
                     return remaining;
                 }
                 // The peers whose bytes fill the window may be dead.
-                if self.last_ack.lock().elapsed() > OUTAGE / 2 {
+                if self.last_ack.lock().elapsed() > OUTAGE_TIMEOUT / 2 {
                     self.window.lock().in_flight = 0;
                 }
             }
@@ -288,13 +289,13 @@ impl Uplink {
 }
 
 /// The exclusive right to write a large frame.
-pub(super) struct Turn<'a> {
+pub(super) struct SendPermit<'a> {
     uplink: &'a Uplink,
     queue: Queue,
     _guard: tokio::sync::MutexGuard<'a, ()>,
 }
 
-impl Turn<'_> {
+impl SendPermit<'_> {
     /// Writes `header` and `frame`, and waits until the peer has acknowledged all of it or is silent.
     pub(super) async fn send(
         self,
@@ -302,49 +303,51 @@ impl Turn<'_> {
         stream: &mut SendStream,
         mut header: Bytes,
         mut frame: Bytes,
-    ) -> Result<(), Undelivered> {
+    ) -> Result<(), SendError> {
         let (uplink, queue, started) = (self.uplink, self.queue, Instant::now());
         let mut permit = Some(self);
-        let active = Begun::new(connection);
+        let active = ActiveFrame::new(connection);
         let mut stopped = std::pin::pin!(stream.stopped());
         while !frame.is_empty() {
             let granted = match &active {
-                Some(Begun(flow)) if permit.is_some() => tokio::select! {
+                Some(ActiveFrame(flow)) if permit.is_some() => tokio::select! {
                     biased;
                     // A peer that has ended acknowledges nothing more, and others wait for the permit.
-                    stopped = &mut stopped => return Err(undelivered(stopped)),
+                    stopped = &mut stopped => return Err(stopped_error(stopped)),
                     granted = uplink.grant(flow, frame.len()) => granted,
                 },
                 _ => frame.len(),
             };
             let mut parts = [std::mem::take(&mut header), frame.split_to(granted)];
             let mut write = std::pin::pin!(stream.write_all_chunks(&mut parts));
-            match timeout(QUIET, &mut write).await {
+            match timeout(PEER_SILENCE_TIMEOUT, &mut write).await {
                 Ok(written) => written?,
                 Err(_) => {
                     // The peer does not read, so these bytes are not on the uplink.
                     permit = None;
-                    timeout(PATIENT, write).await.map_err(|_| Undelivered::Slow)??;
+                    timeout(MIN_SLOW_TIMEOUT, write)
+                        .await
+                        .map_err(|_| SendError::Slow)??;
                 }
             }
             if queue == Queue::Answers && permit.is_some() && !frame.is_empty() {
                 // Answers are sent round-robin, so that no requester times out.
                 drop(permit.take());
-                permit = Some(uplink.turn(queue).await);
+                permit = Some(uplink.acquire(queue).await);
             }
         }
         drop(permit);
         // An error shows in `stopped`.
         let _ = stream.finish();
         loop {
-            match timeout(QUIET / 2, &mut stopped).await {
+            match timeout(PEER_SILENCE_TIMEOUT / 2, &mut stopped).await {
                 Ok(Ok(None)) => {
                     uplink.window.lock().on_delivered(started.elapsed());
                     return Ok(());
                 }
-                Ok(stopped) => return Err(undelivered(stopped)),
-                Err(_) if active.as_ref().is_none_or(|active| active.0.is_quiet()) => return Ok(()),
-                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => return Err(Undelivered::Slow),
+                Ok(stopped) => return Err(stopped_error(stopped)),
+                Err(_) if active.as_ref().is_none_or(|active| active.0.is_silent()) => return Ok(()),
+                Err(_) if uplink.window.lock().is_slow(started.elapsed()) => return Err(SendError::Slow),
                 Err(_) => {}
             }
         }
@@ -353,7 +356,7 @@ impl Turn<'_> {
 
 /// The share of one connection in the window.
 #[derive(Debug)]
-struct Lane {
+struct Flow {
     uplink: Arc<Uplink>,
     /// Unacknowledged bytes of large frames. Changed only under the lock of the window.
     in_flight: AtomicU64,
@@ -363,11 +366,13 @@ struct Lane {
     last_ack: Mutex<Instant>,
 }
 
-impl Lane {
+impl Flow {
     /// Whether the peer has not acknowledged anything for a while, although the uplink works.
-    fn is_quiet(&self) -> bool {
+    fn is_silent(&self) -> bool {
         let silent = self.last_ack.lock().elapsed();
-        silent > OUTAGE || (silent > QUIET && self.uplink.last_ack.lock().elapsed() < QUIET / 2)
+        silent > OUTAGE_TIMEOUT
+            || (silent > PEER_SILENCE_TIMEOUT
+                && self.uplink.last_ack.lock().elapsed() < PEER_SILENCE_TIMEOUT / 2)
     }
 
     fn on_ack(&self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
@@ -384,20 +389,20 @@ impl Lane {
 }
 
 /// A large frame that is being sent.
-struct Begun(Arc<Lane>);
+struct ActiveFrame(Arc<Flow>);
 
-impl Begun {
+impl ActiveFrame {
     /// `None` if the connection has another congestion controller.
     fn new(connection: &Connection) -> Option<Self> {
         let controller = connection.congestion_state().into_any();
-        let flow = controller.downcast::<Measured>().ok()?.lane;
+        let flow = controller.downcast::<ReportingController>().ok()?.flow;
         flow.frames.fetch_add(1, Relaxed);
         *flow.last_ack.lock() = Instant::now();
         Some(Self(flow))
     }
 }
 
-impl Drop for Begun {
+impl Drop for ActiveFrame {
     /// The last frame releases the rest of the flow's bytes. The count is inexact: acknowledgements include headers and
     /// retransmissions, and abandoned bytes are never acknowledged.
     fn drop(&mut self) {
@@ -413,9 +418,9 @@ impl Drop for Begun {
 
 impl ControllerFactory for Uplink {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        Box::new(Measured {
+        Box::new(ReportingController {
             inner: Arc::new(CubicConfig::default()).build(now, current_mtu),
-            lane: Arc::new(Lane {
+            flow: Arc::new(Flow {
                 uplink: self,
                 in_flight: AtomicU64::new(0),
                 frames: AtomicUsize::new(0),
@@ -426,12 +431,12 @@ impl ControllerFactory for Uplink {
 }
 
 /// quinn's CUBIC, which also reports acknowledgements and losses to the uplink.
-struct Measured {
+struct ReportingController {
     inner: Box<dyn Controller>,
-    lane: Arc<Lane>,
+    flow: Arc<Flow>,
 }
 
-impl Controller for Measured {
+impl Controller for ReportingController {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         self.inner.on_sent(now, bytes, last_packet_number);
     }
@@ -439,7 +444,7 @@ impl Controller for Measured {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
         let delay = now.saturating_duration_since(sent).saturating_sub(rtt.min());
-        self.lane.on_ack(now, bytes, delay, rtt.min());
+        self.flow.on_ack(now, bytes, delay, rtt.min());
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest: Option<u64>) {
@@ -449,7 +454,7 @@ impl Controller for Measured {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.inner
             .on_congestion_event(now, sent, is_persistent, lost_bytes);
-        self.lane.uplink.window.lock().on_loss(now, sent);
+        self.flow.uplink.window.lock().on_loss(now, sent);
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
@@ -467,7 +472,7 @@ impl Controller for Measured {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             inner: self.inner.clone_box(),
-            lane: self.lane.clone(),
+            flow: self.flow.clone(),
         })
     }
 
@@ -497,7 +502,7 @@ mod tests {
         let mut acks: VecDeque<(Duration, Duration, Duration)> = VecDeque::new();
         let (mut delivered, mut longest) = (0, Duration::ZERO);
         while now < WARM + Duration::from_secs(1) {
-            while window.room() >= PACKET {
+            while window.available() >= PACKET {
                 window.in_flight += PACKET;
                 let wait = free.saturating_sub(now);
                 if wait > buffer {
@@ -535,12 +540,12 @@ mod tests {
         ] {
             let rate = (megabits * 125_000.0) as u64;
             let (delivered, wait) = line(rate, ms(round_trip), ms(1000));
-            let packets = Duration::from_secs_f64(LEAST as f64 / rate as f64);
+            let packets = Duration::from_secs_f64(MIN_WINDOW as f64 / rate as f64);
             assert!(
                 delivered * 10 >= rate * 8,
                 "{megabits} Mbit/s: {delivered} bytes in a second"
             );
-            assert!(wait <= 2 * TARGET + packets, "{megabits} Mbit/s: {wait:?}");
+            assert!(wait <= 2 * TARGET_DELAY + packets, "{megabits} Mbit/s: {wait:?}");
         }
     }
 
@@ -552,19 +557,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_waiting_request_reports_only_while_other_frames_get_their_turns() {
+    async fn a_waiting_request_reports_only_while_other_frames_get_permits() {
         let (uplink, reports) = (Uplink::new(false), AtomicU64::new(0));
-        let first = uplink.turn(Queue::Requests).await;
+        let first = uplink.acquire(Queue::Requests).await;
         let others = async {
-            tokio::time::sleep(REPORT_EVERY * 5 / 2).await;
+            tokio::time::sleep(PROGRESS_INTERVAL * 5 / 2).await;
             assert_eq!(reports.load(Relaxed), 0);
             drop(first);
         };
         let second = async {
-            let _turn = uplink.turn(Queue::Requests).await;
-            tokio::time::sleep(3 * REPORT_EVERY).await;
+            let _turn = uplink.acquire(Queue::Requests).await;
+            tokio::time::sleep(3 * PROGRESS_INTERVAL).await;
         };
-        let third = uplink.turn_reporting(|| {
+        let third = uplink.acquire_with_progress(|| {
             reports.fetch_add(1, Relaxed);
         });
         drop(tokio::join!(others, second, third));

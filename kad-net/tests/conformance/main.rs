@@ -36,7 +36,7 @@ impl Factory for Memory {
             .join(keypair.node_id(), SocketAddr::from(([10, 0, 0, 1], port)))
     }
 
-    async fn nowhere(&self) -> SocketAddr {
+    async fn unused_address(&self) -> SocketAddr {
         SocketAddr::from(([10, 0, 0, 2], 1))
     }
 
@@ -46,7 +46,7 @@ impl Factory for Memory {
 }
 
 /// One way of the slow paths on which a fault of the round trip shows.
-const WAY: Duration = Duration::from_millis(10);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(10);
 
 /// The memory transport with one fault.
 struct Faulty(Memory, Fault);
@@ -58,12 +58,12 @@ impl Factory for Faulty {
         Planted::new(self.0.open(keypair).await, self.1)
     }
 
-    async fn nowhere(&self) -> SocketAddr {
-        self.0.nowhere().await
+    async fn unused_address(&self) -> SocketAddr {
+        self.0.unused_address().await
     }
 
     async fn impersonate(&self, claimed: PublicKey, to: &Contact<SocketAddr>, frame: Bytes) {
-        if self.1 == Fault::BelievesAnyKey {
+        if self.1 == Fault::AcceptsAnyKey {
             let address = SocketAddr::from(([10, 0, 0, 3], 1));
             let _ = self
                 .0
@@ -83,7 +83,7 @@ impl Factory for Faulty {
 }
 
 #[tokio::test(start_paused = true)]
-async fn memory_does_its_duties() {
+async fn the_memory_transport_conforms() {
     assert_eq!(
         conformance::run(&Memory::new(Conditions::default())).await,
         Ok(())
@@ -91,42 +91,42 @@ async fn memory_does_its_duties() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn memory_does_its_duties_on_slow_paths() {
+async fn the_memory_transport_conforms_on_slow_paths() {
     let delay = Duration::from_micros(50)..=Duration::from_millis(80);
     let memory = Memory::new(Conditions { delay, loss: 0.0 });
     assert_eq!(conformance::run(&memory).await, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_fault_is_found_in_the_duty_that_it_breaks() {
+async fn each_fault_violates_its_requirement() {
     for (fault, requirement) in [
         (Fault::None, None),
-        (Fault::SaysItIsTheAsker, Some(Requirement::ProvenIdentities)),
-        (Fault::AsksAnybody, Some(Requirement::WrongIdentityRefused)),
-        (Fault::BelievesAnyKey, Some(Requirement::ImpostorRefused)),
+        (Fault::WrongSender, Some(Requirement::Authentication)),
+        (Fault::IgnoresPeerId, Some(Requirement::WrongIdentityRefused)),
+        (Fault::AcceptsAnyKey, Some(Requirement::ImpostorRefused)),
         (Fault::IdentifiesItself, Some(Requirement::Identify)),
-        (Fault::CutsFrames, Some(Requirement::FrameSizes)),
+        (Fault::TruncatesFrames, Some(Requirement::FrameSizes)),
         (Fault::AnswersAnything, Some(Requirement::FrameSizes)),
-        (Fault::MixesUpAnswers, Some(Requirement::ManyAtOnce)),
+        (Fault::MixesUpAnswers, Some(Requirement::ConcurrentRequests)),
         (Fault::SendsHalfWhenDropped, Some(Requirement::CancelledRequest)),
         (
             Fault::LosesWhenAcceptIsDropped,
             Some(Requirement::CancelledAccept),
         ),
         (Fault::NeverDropsReplies, Some(Requirement::DroppedReply)),
-        (Fault::WaitsForNobody, Some(Requirement::Nowhere)),
-        (Fault::IsNeverWarm, Some(Requirement::Warmth)),
-        (Fault::IsAlwaysWarm, Some(Requirement::Warmth)),
-        (Fault::CountsTheDial, Some(Requirement::RoundTrips)),
-        (Fault::TookNoTime, Some(Requirement::RoundTrips)),
-        (Fault::NeverDialsAgain, Some(Requirement::SecondDial)),
+        (Fault::HangsOnUnusedAddress, Some(Requirement::UnusedAddress)),
+        (Fault::NeverReportsReuse, Some(Requirement::ConnectionReuse)),
+        (Fault::AlwaysReportsReuse, Some(Requirement::ConnectionReuse)),
+        (Fault::CountsTheDial, Some(Requirement::RoundTripTime)),
+        (Fault::ZeroRoundTrip, Some(Requirement::RoundTripTime)),
+        (Fault::NeverDialsAgain, Some(Requirement::Redial)),
         (Fault::AcceptsForever, Some(Requirement::Close)),
-        (Fault::WaitsForTheClosed, Some(Requirement::PeerClosed)),
+        (Fault::HangsOnClosedPeer, Some(Requirement::PeerClosed)),
     ] {
         // Without latency a dial takes no time, so counting it does no harm.
         let conditions = match fault {
             Fault::CountsTheDial => Conditions {
-                delay: WAY..=WAY,
+                delay: ONE_WAY_DELAY..=ONE_WAY_DELAY,
                 loss: 0.0,
             },
             _ => Conditions::default(),

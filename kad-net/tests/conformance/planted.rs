@@ -16,15 +16,15 @@ use tokio::time::Instant;
 pub(crate) enum Fault {
     None,
     /// Inbound requests carry the local id as their sender.
-    SaysItIsTheAsker,
+    WrongSender,
     /// Requests go to whichever node is at the address.
-    AsksAnybody,
+    IgnoresPeerId,
     /// Takes the key that a peer claims for proven.
-    BelievesAnyKey,
+    AcceptsAnyKey,
     /// Says that it is itself, wherever it looks.
     IdentifiesItself,
     /// Frames end after 16 KiB.
-    CutsFrames,
+    TruncatesFrames,
     /// Claims an answer where the frame was too large to ask.
     AnswersAnything,
     /// Gives the answer of one request to the one that runs at the same time.
@@ -36,19 +36,19 @@ pub(crate) enum Fault {
     /// Keeps replies that were dropped.
     NeverDropsReplies,
     /// Waits forever if no node is at the address.
-    WaitsForNobody,
-    IsNeverWarm,
-    IsAlwaysWarm,
+    HangsOnUnusedAddress,
+    NeverReportsReuse,
+    AlwaysReportsReuse,
     /// Counts the time to dial as part of the round trip.
     CountsTheDial,
     /// Says that the answer took no time.
-    TookNoTime,
+    ZeroRoundTrip,
     /// Keeps using a pooled connection that is dead.
     NeverDialsAgain,
     /// `accept` does not end with `close`.
     AcceptsForever,
     /// A request to a peer that closed waits for ever.
-    WaitsForTheClosed,
+    HangsOnClosedPeer,
 }
 
 pub(crate) struct Planted<T> {
@@ -106,7 +106,7 @@ impl<T: Transport> Transport for Planted<T> {
 
     async fn request(&self, to: &Contact<T::Address>, frame: Bytes) -> Result<Answer, T::Error> {
         let mut to = to.clone();
-        if self.fault == Fault::AsksAnybody {
+        if self.fault == Fault::IgnoresPeerId {
             to = self.inner.identify(&to.address).await?;
         }
         if self.fault == Fault::AnswersAnything && frame.len() > MAX_FRAME {
@@ -128,11 +128,13 @@ impl<T: Transport> Transport for Planted<T> {
         half.frame = None;
         let closed = self.closed.load(Ordering::Relaxed);
         match (&answer, self.fault) {
-            (Err(error), Fault::WaitsForNobody) if error.failure() == Failure::Unreachable && !closed => {
+            (Err(error), Fault::HangsOnUnusedAddress)
+                if error.failure() == Failure::Unreachable && !closed =>
+            {
                 pending::<()>().await;
             }
             // Only the request that had reached the peer; those that find it closed already do end.
-            (Err(error), Fault::WaitsForTheClosed)
+            (Err(error), Fault::HangsOnClosedPeer)
                 if error.failure() == Failure::Unreachable
                     && !closed
                     && self.inner.stats().bytes_sent > 0 =>
@@ -149,12 +151,12 @@ impl<T: Transport> Transport for Planted<T> {
             {
                 pending::<()>().await;
             }
-            Fault::CutsFrames => answer.frame.truncate(16 * 1024),
+            Fault::TruncatesFrames => answer.frame.truncate(16 * 1024),
             Fault::MixesUpAnswers if others > 0 => answer.frame = Bytes::from_static(b"of another"),
-            Fault::IsNeverWarm => answer.warm = false,
-            Fault::IsAlwaysWarm => answer.warm = true,
+            Fault::NeverReportsReuse => answer.warm = false,
+            Fault::AlwaysReportsReuse => answer.warm = true,
             Fault::CountsTheDial => answer.took = started.elapsed(),
-            Fault::TookNoTime => answer.took = Duration::ZERO,
+            Fault::ZeroRoundTrip => answer.took = Duration::ZERO,
             _ => {}
         }
         Ok(answer)
@@ -173,7 +175,7 @@ impl<T: Transport> Transport for Planted<T> {
             }
         }
         let mut from = inbound.from;
-        if self.fault == Fault::SaysItIsTheAsker {
+        if self.fault == Fault::WrongSender {
             from.id = self.inner.local().id;
         }
         let reply = PlantedReply {

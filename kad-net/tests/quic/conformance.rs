@@ -29,7 +29,7 @@ impl Factory for Quic {
         QuicTransport::bind(QuicConfig::new(keypair, self.network, vec![LOOPBACK])).unwrap()
     }
 
-    async fn nowhere(&self) -> QuicAddress {
+    async fn unused_address(&self) -> QuicAddress {
         self.silent.local_addr().unwrap().into()
     }
 
@@ -42,12 +42,12 @@ impl Factory for Quic {
 }
 
 #[tokio::test]
-async fn quic_does_its_duties() {
+async fn the_quic_transport_conforms() {
     assert_eq!(conformance::run(&Quic::new()).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quic_does_its_duties_on_several_threads() {
+async fn the_quic_transport_conforms_on_several_threads() {
     assert_eq!(conformance::run(&Quic::new()).await, Ok(()));
 }
 

@@ -29,7 +29,7 @@ const SHORT: Duration = Duration::from_secs(4);
 const PIECES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(400);
 
-fn waiting(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
+fn with_path_timeout(n: u8, path_timeout: Duration) -> Arc<QuicTransport> {
     let limits = QuicLimits {
         path_timeout,
         ..QuicLimits::default()
@@ -54,7 +54,7 @@ async fn connected_at(
 
 fn bytes(size: usize) -> Vec<u8> {
     (0..size)
-        .map(|place| (place % 251) as u8 ^ (place >> 12) as u8)
+        .map(|index| (index % 251) as u8 ^ (index >> 12) as u8)
         .collect()
 }
 
@@ -79,8 +79,8 @@ async fn read_slowly(stream: &mut Stream) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn closing_waits_as_long_as_the_peer_takes_something_and_says_that_it_has_all() {
-    let (a, b) = (waiting(1, SHORT), waiting(2, SHORT));
+async fn closing_waits_while_the_peer_reads_and_reports_delivery() {
+    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&bytes(WINDOW)).await.unwrap();
@@ -99,8 +99,8 @@ async fn closing_waits_as_long_as_the_peer_takes_something_and_says_that_it_has_
 }
 
 #[tokio::test]
-async fn a_stream_that_was_shut_down_and_dropped_is_delivered_as_long_as_the_peer_takes_something() {
-    let (a, b) = (waiting(1, SHORT), waiting(2, SHORT));
+async fn a_dropped_stream_that_was_shut_down_is_delivered_while_the_peer_reads() {
+    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
     let (ours, theirs) = connected(&a, &b).await;
     let mut writing = ours.open().await.unwrap();
     writing.write_all(&bytes(WINDOW)).await.unwrap();
@@ -112,8 +112,8 @@ async fn a_stream_that_was_shut_down_and_dropped_is_delivered_as_long_as_the_pee
 }
 
 #[tokio::test]
-async fn closing_says_so_if_the_peer_did_not_take_everything() {
-    let (a, b) = (waiting(1, SHORT), waiting(2, SHORT));
+async fn closing_reports_undelivered_data() {
+    let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
     let (ours, theirs) = connected(&a, &b).await;
     // One stream that the peer reads, and one that it lets go of in the middle.
     for is_read in [true, false] {
@@ -184,9 +184,13 @@ async fn a_peer_that_shuts_down_closes_its_connections_implicitly() {
     let mut other = soon(theirs.accept()).await.unwrap();
     drop((stream, ours));
     soon(a.close()).await;
-    let told = Instant::now();
+    let closed_at = Instant::now();
     assert_eq!(soon(theirs.closed()).await, ConnectionError::ClosedByPeer);
-    assert!(told.elapsed() < Duration::from_secs(10), "{:?}", told.elapsed());
+    assert!(
+        closed_at.elapsed() < Duration::from_secs(10),
+        "{:?}",
+        closed_at.elapsed()
+    );
     assert!(
         soon(other.read_to_end(&mut Vec::new())).await.is_err(),
         "half of it looks whole"
@@ -219,7 +223,7 @@ async fn streams_that_the_application_does_not_read_leave_the_others_of_their_co
 }
 
 /// Passes datagrams on between a client and a node, unless it is cut.
-async fn cable(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
+async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let cut = Arc::new(AtomicBool::new(false));
@@ -244,7 +248,7 @@ async fn cable(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
 #[tokio::test]
 async fn an_outage_that_no_path_outlives_loses_no_byte() {
     let (a, b) = (node(1), node(2));
-    let (address, cut) = cable(b.local().address.sockets()[0]).await;
+    let (address, cut) = udp_proxy(b.local().address.sockets()[0]).await;
     let to = Contact::new(b.local().id, address.into());
     let (ours, theirs) = connected_at(&a, &b, to.clone()).await;
     let mut writing = ours.open().await.unwrap();
@@ -271,8 +275,8 @@ async fn an_outage_that_no_path_outlives_loses_no_byte() {
 #[tokio::test]
 async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_record() {
     let (a, b) = (node(1), node(2));
-    let place = b.local().address.sockets()[0];
-    let (address, cut) = cable(place).await;
+    let new_address = b.local().address.sockets()[0];
+    let (address, cut) = udp_proxy(new_address).await;
     let peer_record = |address| PeerRecord {
         candidates: vec![Candidate {
             address,
@@ -295,7 +299,7 @@ async fn a_peer_that_is_elsewhere_after_an_outage_is_found_by_its_new_peer_recor
     let mut path = ours.path();
     let lost = path.wait_for(|path| path.kind.is_none());
     timeout(2 * PATIENCE, lost).await.unwrap().unwrap();
-    a.update_peer_record(id, &peer_record(place), &AddressHints::default());
+    a.update_peer_record(id, &peer_record(new_address), &AddressHints::default());
     let mut all = String::new();
     soon(reading.read_to_string(&mut all)).await.unwrap();
     assert_eq!(all, "before, after");

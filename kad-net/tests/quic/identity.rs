@@ -161,7 +161,7 @@ async fn ipv6_and_ipv4_nodes_meet_on_the_family_that_both_have() {
 }
 
 #[tokio::test]
-async fn binding_says_in_words_what_is_wrong() {
+async fn bind_errors_name_their_cause() {
     let a = node(1);
     let taken = a.local().address.sockets()[0];
     let try_bind =

@@ -80,7 +80,7 @@ async fn an_own_dial_fails_while_own_requests_use_every_connection() {
 }
 
 /// A node with sixteen places, for which loopback is an address like others.
-fn crowded() -> std::sync::Arc<kad_net::quic::QuicTransport> {
+fn small_pool() -> std::sync::Arc<kad_net::quic::QuicTransport> {
     limited(
         1,
         QuicLimits {
@@ -93,7 +93,7 @@ fn crowded() -> std::sync::Arc<kad_net::quic::QuicTransport> {
 
 #[tokio::test]
 async fn any_number_of_nodes_behind_one_address_are_answered() {
-    let a = crowded();
+    let a = small_pool();
     serve_echo(&a);
     let peers: Vec<_> = (2..62).map(node).collect();
     let to = a.local();
@@ -112,9 +112,9 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
 
 #[tokio::test]
 async fn incomplete_requests_block_neither_other_callers_nor_dials() {
-    let a = crowded();
+    let a = small_pool();
     serve_echo(&a);
-    let (mut crowd, mut streams) = (Vec::new(), Vec::new());
+    let (mut attackers, mut streams) = (Vec::new(), Vec::new());
     for n in 100..120 {
         let member = Plain::member(n);
         let connection = member.connect(&a).await;
@@ -123,7 +123,7 @@ async fn incomplete_requests_block_neither_other_callers_nor_dials() {
             let _ = send.write_all(&[1]).await;
             streams.push((send, recv));
         }
-        crowd.push((member, connection));
+        attackers.push((member, connection));
     }
     let peers = [echo(2), echo(3), echo(4)];
     for peer in &peers {
@@ -136,8 +136,8 @@ async fn incomplete_requests_block_neither_other_callers_nor_dials() {
 
 /// A reader that ends in the middle of an answer acknowledges nothing more.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_has_ended_holds_up_no_answer_to_others() {
-    let a = crowded();
+async fn a_closed_reader_does_not_delay_answers_to_others() {
+    let a = small_pool();
     let serving = a.clone();
     tokio::spawn(async move {
         while let Some(inbound) = serving.accept().await {
@@ -165,7 +165,7 @@ async fn a_reader_that_has_ended_holds_up_no_answer_to_others() {
 }
 
 #[tokio::test]
-async fn under_load_addresses_must_be_proven_first() {
+async fn under_load_addresses_are_validated_first() {
     let a = limited(
         1,
         QuicLimits {
@@ -180,7 +180,7 @@ async fn under_load_addresses_must_be_proven_first() {
 
 #[tokio::test]
 async fn with_two_handshakes_from_one_address_the_next_has_to_prove_it() {
-    let a = crowded();
+    let a = small_pool();
     serve_echo(&a);
     let peers: Vec<_> = (2..8).map(node).collect();
     let to = a.local();

@@ -91,7 +91,7 @@ pub(crate) fn client_with(credentials: Option<Arc<SingleCertAndKey>>, alpn: &str
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone));
+        .with_custom_certificate_verifier(Arc::new(NoVerifier));
     let mut tls = match credentials {
         None => builder.with_no_client_auth(),
         Some(credentials) => builder.with_client_cert_resolver(credentials),
@@ -138,9 +138,9 @@ pub(crate) fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKey
 
 /// Accepts every peer without verification.
 #[derive(Debug)]
-struct Anyone;
+struct NoVerifier;
 
-impl rustls::client::danger::ServerCertVerifier for Anyone {
+impl rustls::client::danger::ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

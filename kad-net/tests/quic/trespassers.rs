@@ -30,14 +30,14 @@ fn member(n: u8) -> Plain {
     Plain::new(Some(&key(n)), &format!("nkad-app/1/{}", network()))
 }
 
-async fn say(connection: &quinn::Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
+async fn open_with(connection: &quinn::Connection, bytes: &[u8]) -> (SendStream, RecvStream) {
     let (mut send, recv) = soon(connection.open_bi()).await.unwrap();
     soon(send.write_all(bytes)).await.unwrap();
     (send, recv)
 }
 
 /// The code with which a stream is reset, after the given number of bytes.
-async fn refusal(recv: &mut RecvStream) -> u64 {
+async fn reset_code(recv: &mut RecvStream) -> u64 {
     let mut byte = [0];
     loop {
         match soon(recv.read_exact(&mut byte)).await {
@@ -67,7 +67,7 @@ impl Victim {
         peer: &quinn::Connection,
         id: u8,
     ) -> (Connection, quinn::Connection) {
-        let (mut send, mut recv) = say(peer, &connect(id, b"test")).await;
+        let (mut send, mut recv) = open_with(peer, &connect(id, b"test")).await;
         let _ = send.finish();
         assert_eq!(soon(recv.read_to_end(10)).await.unwrap(), [0]);
         let carrier = self.carry(plain, id).await;
@@ -82,7 +82,7 @@ impl Victim {
 }
 
 #[tokio::test]
-async fn streams_that_are_none_of_ours_are_reset_with_a_reason() {
+async fn invalid_streams_are_reset_with_an_error_code() {
     let victim = Victim::new();
     let plain = member(2);
     let peer = plain.connect(&victim.node).await;
@@ -99,18 +99,18 @@ async fn streams_that_are_none_of_ours_are_reset_with_a_reason() {
         (connect(7, &[0xff, 0xfe]), VIOLATION),
         (long, VIOLATION),
     ] {
-        let (_send, mut recv) = say(&peer, &bytes).await;
-        assert_eq!(refusal(&mut recv).await, code, "{bytes:?}");
+        let (_send, mut recv) = open_with(&peer, &bytes).await;
+        assert_eq!(reset_code(&mut recv).await, code, "{bytes:?}");
     }
     // One that ends in the middle of its beginning.
-    let (mut send, mut recv) = say(&peer, &connect(7, b"test")[..9]).await;
+    let (mut send, mut recv) = open_with(&peer, &connect(7, b"test")[..9]).await;
     send.finish().unwrap();
-    assert_eq!(refusal(&mut recv).await, VIOLATION);
+    assert_eq!(reset_code(&mut recv).await, VIOLATION);
     let _connection = victim.connected(&plain, &peer, 7).await;
 }
 
 #[tokio::test]
-async fn a_stream_whose_beginning_does_not_come_is_given_up() {
+async fn a_stream_with_an_incomplete_header_times_out() {
     let limits = QuicLimits {
         stream_deadline: Duration::from_millis(100),
         ..QuicLimits::default()
@@ -119,10 +119,10 @@ async fn a_stream_whose_beginning_does_not_come_is_given_up() {
     let peer = member(2).connect(&node).await;
     let mut open = Vec::new();
     for _ in 0..64 {
-        open.push(say(&peer, &[3, 2, 0, 0]).await);
+        open.push(open_with(&peer, &[3, 2, 0, 0]).await);
     }
     for (_, recv) in &mut open {
-        assert_eq!(refusal(recv).await, TOO_SLOW);
+        assert_eq!(reset_code(recv).await, TOO_SLOW);
     }
 }
 
@@ -132,7 +132,7 @@ async fn only_the_key_that_opened_a_connection_may_carry_it_and_only_once() {
     let plain = member(2);
     let peer = plain.connect(&victim.node).await;
     let (connection, carrier) = victim.connected(&plain, &peer, 7).await;
-    let (mut send, _recv) = say(&carrier, b"\0mine").await;
+    let (mut send, _recv) = open_with(&carrier, b"\0mine").await;
     let mut stream = soon(connection.accept()).await.unwrap();
     let mut buffer = [0; 4];
     soon(stream.read_exact(&mut buffer)).await.unwrap();

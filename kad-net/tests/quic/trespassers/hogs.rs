@@ -8,14 +8,14 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
     let peer = member(2).connect(&victim.node).await;
     let mut answers = [0; 3];
     for id in 0..200 {
-        let (mut send, mut recv) = say(&peer, &connect(id, b"test")).await;
+        let (mut send, mut recv) = open_with(&peer, &connect(id, b"test")).await;
         let _ = send.finish();
         let answer = soon(recv.read_to_end(1)).await.unwrap();
         answers[usize::from(answer[0])] += 1;
     }
     assert_eq!(answers, [32, 0, 168]);
     // Asked once more for one that is there: it is the same.
-    let (mut send, mut recv) = say(&peer, &connect(0, b"test")).await;
+    let (mut send, mut recv) = open_with(&peer, &connect(0, b"test")).await;
     let _ = send.finish();
     assert_eq!(soon(recv.read_to_end(1)).await.unwrap(), [0]);
 
@@ -48,7 +48,8 @@ async fn a_peer_opens_no_more_streams_than_it_may() {
     let peer = plain.connect(&victim.node).await;
     let (connection, carrier) = victim.connected(&plain, &peer, 7).await;
     let mut open = Vec::new();
-    while let Ok(stream) = tokio::time::timeout(Duration::from_millis(100), say(&carrier, b"\0")).await {
+    while let Ok(stream) = tokio::time::timeout(Duration::from_millis(100), open_with(&carrier, b"\0")).await
+    {
         open.push(stream);
         assert!(open.len() <= 80);
     }

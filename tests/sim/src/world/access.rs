@@ -1,7 +1,7 @@
 //! The access lines of the nodes: a message takes time for its bytes, and queues in each direction.
 
 use kad_core::{Duration, Instant, Request};
-use kad_net::line::{FIRST_FLIGHT, HANDSHAKE, Line, Queues};
+use kad_net::line::{FIRST_FLIGHT, HANDSHAKE_BYTES, Line, Queues};
 
 use super::{Arrival, World};
 use crate::traffic::request_bytes;
@@ -117,8 +117,8 @@ impl World {
         let now = self.now;
         let access = self.access.get_mut(number as usize);
         access.map_or(now, |access| {
-            access.uploaded += HANDSHAKE as u64;
-            access.queues.send(now, HANDSHAKE)
+            access.uploaded += HANDSHAKE_BYTES as u64;
+            access.queues.send(now, HANDSHAKE_BYTES)
         })
     }
 
