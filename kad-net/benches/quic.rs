@@ -57,7 +57,7 @@ fn main() {
     criterion.final_summary();
 }
 
-/// Two transports, the second of which answers with what it was asked.
+/// Two transports, the second of which echoes requests.
 struct TransportPair {
     asking: Arc<QuicTransport>,
     to: Contact<QuicAddress>,
@@ -188,7 +188,7 @@ impl Bare {
     }
 }
 
-/// What the server of bare quinn does with a stream: it has a first byte as ours has.
+/// The first byte of a stream selects what the bare server does with it.
 const ECHO: u8 = 1;
 const SINK: u8 = 2;
 
@@ -202,7 +202,7 @@ async fn drain(mut from: impl AsyncRead + Unpin) {
     }
 }
 
-/// A stream of an application beside one of bare quinn, by turns, so that both meet the same machine.
+/// Compares an application stream with one of bare quinn. Runs alternate, so that both see the same load.
 fn streams(runtime: &Runtime) {
     const TOTAL: usize = 64 * 1024 * 1024;
     print("64 MiB one way", "wall us/MiB", "processor us/MiB, both ends");
@@ -353,7 +353,7 @@ fn print(name: &str, one: &str, other: &str) {
     println!("{name:<58} {one:>10} {other:>10}");
 }
 
-/// Time that all threads of this process have had a processor.
+/// The processor time of all threads of this process.
 fn processor_nanos() -> u64 {
     let mut sum = 0;
     for task in std::fs::read_dir("/proc/self/task").unwrap().flatten() {

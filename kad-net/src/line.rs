@@ -1,9 +1,9 @@
 //! Access lines: rate, delay and queue of each direction between a node and the internet.
 //!
 //! The memory transport and the simulator use the same model. A frame occupies the line while its bytes are sent, and
-//! frames are sent in order. The sender's congestion control holds back queued bytes, except for the last [`ROUTER_BUFFER`]
-//! in the router. A small frame therefore waits behind large ones until that buffer has drained, unless the sender
-//! paces.
+//! frames are sent in order. The sender's congestion control holds back queued bytes, except for the last
+//! [`ROUTER_BUFFER`] in the router. A small frame therefore waits behind large ones until that buffer has drained,
+//! unless the sender paces.
 //!
 //! ```
 //! use kad_core::{Duration, Instant};

@@ -243,7 +243,7 @@ impl QuicTransport {
     /// the peer.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the attempt. A path that was opened stays open for [`QuicLimits::path_linger`].
+    /// Dropping the future gives up; a path that was opened stays for half a minute.
     pub async fn connect_at(
         &self,
         to: &Contact<QuicAddress>,
@@ -373,8 +373,8 @@ impl Transport for QuicTransport {
 
     /// The id and the bound addresses.
     ///
-    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can observe which address
-    /// reaches this machine.
+    /// A socket on all interfaces (`0.0.0.0`, `::`) is reported as loopback, as only other nodes can observe which
+    /// address reaches this machine.
     fn local(&self) -> Contact<QuicAddress> {
         Contact::new(self.id, self.address.clone())
     }
@@ -450,8 +450,8 @@ impl Transport for QuicTransport {
         self.requests.lock().await.recv().await
     }
 
-    /// Closes all connections and waits until the peers are notified and all tasks have ended, but at most two seconds. The
-    /// ports are free afterwards, unless a [`QuicReply`] is still held.
+    /// Closes all connections and waits until the peers are notified and all tasks have ended, but at most two seconds.
+    /// The ports are free afterwards, unless a [`QuicReply`] is still held.
     async fn close(&self) {
         let endpoints = self.shutdown();
         let all = async {

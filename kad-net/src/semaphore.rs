@@ -84,10 +84,10 @@ mod tests {
         let semaphore = FairSemaphore::new(256);
         let mut holders: Vec<Permit> = std::iter::from_fn(|| semaphore.take(at(0, 1))).collect();
         assert_eq!((holders.len(), semaphore.held_by(at(0, 1))), (128, 128));
-        assert!(semaphore.take(at(1, 1)).is_some(), "others are let in");
+        assert!(semaphore.take(at(1, 1)).is_some(), "other hosts get a permit");
         holders.clear();
         assert_eq!(semaphore.held_by(at(0, 1)), 0);
-        // They come at the same rate, and keep what they have.
+        // Eight hosts take permits at the same rate and return none.
         for round in 0..=255 {
             holders.extend(semaphore.take(at(round % 8, 1)));
         }

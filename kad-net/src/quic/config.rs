@@ -36,8 +36,8 @@ pub struct QuicLimits {
     /// Time for an inbound request from the opening of its stream to its end, and for a peer to read an answer. Default
     /// 10 seconds.
     pub stream_deadline: Duration,
-    /// Whether connections probe for a larger MTU than 1200 bytes. Default `false`, as the probes cost short connections
-    /// more than they gain.
+    /// Whether connections probe for a larger MTU than 1200 bytes. Default `false`, as the probes cost short
+    /// connections more than they gain.
     pub mtu_discovery: bool,
     /// How long application connections wait for another path when the last one is lost, and for a peer that
     /// acknowledges nothing after a stream was shut down. Default 2 minutes: an outage of one minute, and the time to

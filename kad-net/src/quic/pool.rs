@@ -57,7 +57,7 @@ pub(crate) struct Link {
     /// The host of an inbound connection if that is known, else the peer.
     source: Source,
     opened: Instant,
-    /// Requests in progress, in both directions.
+    /// Requests in progress in both directions: the number of [`InUse`] guards.
     users: AtomicUsize,
     /// Inbound requests that are still incomplete.
     pub(super) incomplete_requests: Gauge,
@@ -122,8 +122,8 @@ impl Link {
         self.users.load(Ordering::Acquire) > self.incomplete_requests.get()
     }
 
-    /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps it
-    /// open or is never delivered, so that the peer can safely repeat it.
+    /// Closes the connection if no request is in progress. A request that is accepted at the same moment either keeps
+    /// it open or is never delivered, so that the peer can safely repeat it.
     fn close_if_idle(&self) -> bool {
         let idle = self
             .users
@@ -140,8 +140,8 @@ impl Link {
         self.is_draining.wait().await;
     }
 
-    /// Records a cancelled request. Returns whether another one was cancelled at least [`UNRESPONSIVE_TIMEOUT`] ago, and no packet
-    /// has arrived since.
+    /// Records a cancelled request. Returns whether another one was cancelled at least [`UNRESPONSIVE_TIMEOUT`] ago,
+    /// and no packet has arrived since.
     pub(super) fn is_unresponsive_after_cancel(&self) -> bool {
         let received = self.connection.stats().udp_rx.datagrams;
         let mut last_cancel = self.last_cancel.lock();
@@ -155,7 +155,7 @@ impl Link {
     }
 }
 
-/// A connection with a request in progress.
+/// Keeps a connection from being closed as idle.
 pub(crate) struct InUse(Arc<Link>);
 
 impl InUse {
@@ -268,17 +268,13 @@ impl Pool {
         let outbound = inner.links.values().filter(|link| link.dialled).count();
         let reserved = self.capacity / OUTBOUND_RESERVE_DIVISOR;
         let protects_outbound = outbound + usize::from(dialled) <= reserved;
-        let idle_first = |link: &Link| {
-            (
-                !link.has_pending_request(),
-                Reverse(link.last_used.load(Ordering::Relaxed)),
-            )
-        };
+        let age = |link: &Link| Reverse(link.last_used.load(Ordering::Relaxed));
+        // Within the largest group, idle connections are evicted first, and of these the least recently used one.
         let candidates = inner
             .links
             .values()
             .filter(|link| !(protects_outbound && link.dialled))
-            .map(|link| (Some(link), link.source, idle_first(link)));
+            .map(|link| (Some(link), link.source, (!link.has_pending_request(), age(link))));
         let yields = dialled && !protects_outbound;
         let new = (None, source, (false, Reverse(if yields { 0 } else { u64::MAX })));
         first_to_leave(candidates.chain([new])).flatten().cloned()

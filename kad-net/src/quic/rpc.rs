@@ -29,7 +29,7 @@ const OPEN_STREAM_TIMEOUT: Duration = Duration::from_millis(250);
 /// Why a request failed, and whether it may be repeated over another connection.
 pub(crate) struct RequestError {
     pub(crate) error: QuicError,
-    /// The connection died before the first byte of the answer.
+    /// Whether the connection was lost before the first byte of the answer.
     pub(crate) is_retryable: bool,
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct TransportState {
     pub(crate) sockets: Arc<SocketCounters>,
     pub(crate) clock: Clock,
     pub(crate) extension: Arc<dyn Extension>,
-    /// Where peers were reached in each address family.
+    /// The confirmed addresses of peers in each address family.
     pub(crate) reached: AddressBook,
     pub(crate) counters: Counters,
     pub(crate) tasks: Tasks,
@@ -157,7 +157,8 @@ impl TransportState {
         endpoints
     }
 
-    /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless `limit_loopback` is set.
+    /// The host of a peer, for rate limits. Unknown for virtual addresses, and for loopback unless `limit_loopback` is
+    /// set.
     pub(crate) fn source(&self, ip: IpAddr) -> Source {
         match is_virtual(ip) || ip.to_canonical().is_loopback() && !self.limits.limit_loopback {
             true => Source::UNKNOWN,

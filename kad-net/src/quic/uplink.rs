@@ -2,13 +2,13 @@
 //!
 //! QUIC gives each connection a window of its own. A value that is stored at 20 nodes would fill the queue in front of
 //! the uplink with 20 windows, and each lookup would wait behind them. Here the bytes of large frames are written to
-//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET_DELAY`]. The window is
-//! delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames are not
-//! paced.
+//! QUIC only as fast as earlier ones are acknowledged, so that the queuing delay stays near [`TARGET_DELAY`]. The
+//! window is delay-based like that of LEDBAT (RFC 6817), but belongs to the node and not to a connection. Small frames
+//! are not paced.
 //!
-//! One frame at a time holds the [`SendPermit`], until its last byte is written. Requests and answers alternate, so that a
-//! node that stores a file still answers. A peer that acknowledges nothing while others do blocks them for at most
-//! [`PEER_SILENCE_TIMEOUT`].
+//! One frame at a time holds the [`SendPermit`], until its last byte is written. Requests and answers alternate, so
+//! that a node that stores a file still answers. A peer that acknowledges nothing while others do blocks them for at
+//! most [`PEER_SILENCE_TIMEOUT`].
 
 use std::any::Any;
 use std::sync::Arc;
@@ -491,8 +491,8 @@ mod tests {
 
     use super::*;
 
-    /// Simulates the window on a line. Returns the bytes delivered in the third second, and the longest queuing delay in
-    /// it.
+    /// Simulates the window on a line. Returns the bytes delivered in the third second, and the longest queuing delay
+    /// in it.
     fn line(bytes_per_second: u64, round_trip: Duration, buffer: Duration) -> (u64, Duration) {
         const PACKET: u64 = 1200;
         const WARM: Duration = Duration::from_secs(2);

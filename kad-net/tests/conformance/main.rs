@@ -1,4 +1,4 @@
-//! The conformance suite holds for the memory transport, and finds each fault that is planted in one.
+//! The conformance suite holds for the memory transport, and detects each injected fault.
 
 mod planted;
 
@@ -45,7 +45,7 @@ impl Factory for Memory {
     }
 }
 
-/// One way of the slow paths on which a fault of the round trip shows.
+/// The delay of a path on which wrong round-trip times show.
 const ONE_WAY_DELAY: Duration = Duration::from_millis(10);
 
 /// The memory transport with one fault.

@@ -1,4 +1,4 @@
-//! A transport with one fault, around one that has none.
+//! Wraps a correct transport and injects one fault.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ pub(crate) enum Fault {
     WrongSender,
     /// Requests go to whichever node is at the address.
     IgnoresPeerId,
-    /// Takes the key that a peer claims for proven.
+    /// Accepts the key that a peer claims without proof.
     AcceptsAnyKey,
-    /// Says that it is itself, wherever it looks.
+    /// `identify` returns the local contact for any address.
     IdentifiesItself,
     /// Frames end after 16 KiB.
     TruncatesFrames,
-    /// Claims an answer where the frame was too large to ask.
+    /// Returns an answer to a request that is too large.
     AnswersAnything,
     /// Gives the answer of one request to the one that runs at the same time.
     MixesUpAnswers,
     /// Sends the first half of a frame when the request is dropped.
     SendsHalfWhenDropped,
-    /// Takes a request, then does something else before it hands it over.
+    /// `accept` yields after it has taken a request from the queue.
     LosesWhenAcceptIsDropped,
     /// Keeps replies that were dropped.
     NeverDropsReplies,
@@ -41,7 +41,7 @@ pub(crate) enum Fault {
     AlwaysReportsReuse,
     /// Counts the time to dial as part of the round trip.
     CountsTheDial,
-    /// Says that the answer took no time.
+    /// Reports a round-trip time of zero.
     ZeroRoundTrip,
     /// Keeps using a pooled connection that is dead.
     NeverDialsAgain,

@@ -1,5 +1,5 @@
 //! What QUIC, UDP and IP cost beyond the frames, on real sockets.
-#![allow(clippy::print_stdout, reason = "figures are told with --nocapture")]
+#![allow(clippy::print_stdout, reason = "figures are shown with --nocapture")]
 
 use bytes::Bytes;
 use kad_net::quic::QuicTransport;
@@ -10,11 +10,11 @@ use super::nodes::{ask, node, soon};
 /// Headers of a datagram over IPv4.
 const UDP_AND_IP: u64 = 28;
 const REQUESTS: u64 = 40;
-/// Between two requests: longer than an acknowledgement waits for something to travel with (RFC 9000, section 18.2).
+/// Between two requests: longer than the maximum acknowledgement delay (RFC 9000, section 18.2).
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(30);
 const FRAME: [u8; 40] = [7; 40];
 
-/// All that one side of a conversation has sent and taken in.
+/// The bytes that a node has sent and received, with UDP and IP headers.
 fn on_the_wire(transport: &QuicTransport) -> u64 {
     let socket = transport.quic_stats().socket;
     socket.sent_bytes + socket.received_bytes + UDP_AND_IP * (socket.sent + socket.received)

@@ -1,4 +1,4 @@
-//! What was shut down arrives, however slow the path or the reader is; or the writer learns that it did not.
+//! A stream that was shut down is delivered over any slow path and to any slow reader, or the writer gets an error.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,13 +19,14 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::nodes::*;
 
-/// Bytes of a stream that the peer's node takes before its application has read any.
+/// Bytes of a stream that the peer buffers before its application has read any.
 const WINDOW: usize = 512 * 1024;
 
 /// How long connections wait for progress where the test reads in pieces.
 const SHORT: Duration = Duration::from_secs(4);
 
-/// Ten pieces of a window, one each [`PAUSE`]: longer in all than connections wait, and each of them ten times sooner.
+/// A window is read in this many pieces, one each [`PAUSE`]. The total exceeds [`SHORT`], but each pause is a tenth of
+/// it.
 const PIECES: usize = 16;
 const PAUSE: Duration = Duration::from_millis(400);
 
@@ -95,7 +96,10 @@ async fn closing_waits_while_the_peer_reads_and_reports_delivery() {
     let (all, ended) = soon(reading).await.unwrap();
     assert!(all == bytes(WINDOW), "{} bytes", all.len());
     assert_eq!(ended, ConnectionError::ClosedByPeer);
-    assert!(began.elapsed() > SHORT, "it was over before it mattered");
+    assert!(
+        began.elapsed() > SHORT,
+        "the transfer was too short to test the timeout"
+    );
 }
 
 #[tokio::test]
@@ -115,7 +119,7 @@ async fn a_dropped_stream_that_was_shut_down_is_delivered_while_the_peer_reads()
 async fn closing_reports_undelivered_data() {
     let (a, b) = (with_path_timeout(1, SHORT), with_path_timeout(2, SHORT));
     let (ours, theirs) = connected(&a, &b).await;
-    // One stream that the peer reads, and one that it lets go of in the middle.
+    // One stream that the peer reads, and one that it drops midway.
     for is_read in [true, false] {
         let mut writing = ours.open().await.unwrap();
         let mut reading = {
@@ -128,7 +132,7 @@ async fn closing_reports_undelivered_data() {
             writing.shutdown().await.unwrap();
             assert_eq!(soon(reading.read(&mut some)).await.unwrap(), 0);
         } else {
-            // More than the peer's node holds for it.
+            // More than the peer buffers.
             let written = soon(async {
                 drop(reading);
                 loop {
@@ -155,7 +159,7 @@ async fn closing_reports_undelivered_data() {
 #[tokio::test]
 async fn the_writer_learns_that_everything_was_read_although_the_reader_closes_first() {
     let (a, b) = (node(1), node(2));
-    // Whether the reader has something to say, too.
+    // Whether the reader shuts down its own direction too.
     for answers in [true, false].repeat(20) {
         let (ours, theirs) = connected(&a, &b).await;
         let mut writing = ours.open().await.unwrap();
@@ -222,7 +226,7 @@ async fn streams_that_the_application_does_not_read_leave_the_others_of_their_co
     }
 }
 
-/// Passes datagrams on between a client and a node, unless it is cut.
+/// Forwards datagrams between a client and a node, unless the returned flag is set.
 async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
@@ -244,7 +248,7 @@ async fn udp_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicBool>) {
     (address, cut)
 }
 
-/// A path is given up after 15 seconds of silence, so here none is left for a while.
+/// A path times out after 15 seconds of silence, so the connection has none for a while.
 #[tokio::test]
 async fn an_outage_that_no_path_outlives_loses_no_byte() {
     let (a, b) = (node(1), node(2));

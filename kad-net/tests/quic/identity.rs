@@ -67,7 +67,7 @@ async fn member_of_another_network_is_recognised() {
 async fn client_without_certificate_is_refused() {
     let a = node(1);
     let plain = Plain::new(None, &format!("nkad/3/{}", network()));
-    // In TLS 1.3 the client is done first, and hears of its refusal a moment later.
+    // In TLS 1.3 the client is done first, and is refused a moment later.
     if let Ok(connection) = plain.try_connect(&a).await {
         let reason = soon(connection.closed()).await;
         assert!(

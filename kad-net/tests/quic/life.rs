@@ -1,4 +1,4 @@
-//! The life of connections: shared, simultaneous, dead, silenced, closed.
+//! The lifecycle of connections: sharing, simultaneous opens, restarts and closing.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ async fn restarted_peer_is_dialled_again() {
     let (a, b) = (node(1), echo(2));
     let to = b.local();
     ask(&a, &to, b"x").await.unwrap();
-    // Killed: it says no farewell. Another process takes its place, with the same key on the same port.
+    // The peer crashes without closing its connections, and restarts with the same key on the same port.
     b.silence();
     b.close().await;
     let listen = to.address.sockets().to_vec();
@@ -137,9 +137,9 @@ async fn silenced_node_sends_no_datagram_any_more() {
     let after = a.quic_stats().socket;
     assert_eq!((after.sent, after.received), (before.sent, before.received));
     assert!(after.swallowed > before.swallowed);
-    // Whatever had left before this one came through the proxy before it.
+    // The proxy has seen only the datagrams from before the silence.
     assert_eq!(seen.load(std::sync::atomic::Ordering::SeqCst), before.sent);
-    assert_eq!(b.stats().connections, 1, "nobody told it");
+    assert_eq!(b.stats().connections, 1, "the peer was not notified");
     relay.abort();
 }
 

@@ -1,4 +1,4 @@
-//! Everything has a bound, and an answer for "full".
+//! The limits of the transport, and its behaviour when they are reached.
 
 use kad_net::quic::{QuicConfig, QuicError, QuicLimits};
 use kad_net::{MAX_FRAME, Reply, Transport};
@@ -79,7 +79,7 @@ async fn an_own_dial_fails_while_own_requests_use_every_connection() {
     ask(&a, &c.local(), b"y").await.unwrap();
 }
 
-/// A node with sixteen places, for which loopback is an address like others.
+/// A node with a pool of 16 connections, whose limits also apply to loopback.
 fn small_pool() -> std::sync::Arc<kad_net::quic::QuicTransport> {
     limited(
         1,
@@ -100,7 +100,7 @@ async fn any_number_of_nodes_behind_one_address_are_answered() {
     let at_once = peers.iter().map(|peer| ask(peer, &to, b"x"));
     let mut late = Vec::new();
     for (peer, answer) in peers.iter().zip(futures::future::join_all(at_once).await) {
-        // Sixty at once for sixteen places: some have to come again, and are let in then.
+        // With 60 peers at once for 16 connections, some succeed only at the second attempt.
         if answer.is_err() {
             late.push(peer);
         }
@@ -119,7 +119,7 @@ async fn incomplete_requests_block_neither_other_callers_nor_dials() {
         let member = Plain::member(n);
         let connection = member.connect(&a).await;
         if let Ok((mut send, recv)) = connection.open_bi().await {
-            // Of a request one byte.
+            // Only the first byte of a request.
             let _ = send.write_all(&[1]).await;
             streams.push((send, recv));
         }
@@ -220,7 +220,7 @@ async fn flood_of_connections_is_bounded() {
     }
     assert!(most <= 40, "{most} connections at once");
     assert!(failed > 0 && a.stats().refused > 0);
-    // All in one id: one of them is in the pool, the rest was closed.
+    // All have the same id, so only one stays in the pool.
     eventually("one connection is left", || a.stats().connections == 1).await;
     assert_eq!(
         ask(&node(3), &a.local(), b"still there").await.unwrap().frame,

@@ -1,4 +1,4 @@
-//! Nodes for the tests, and plain QUIC peers that do not keep to the rules.
+//! Nodes for the tests, and plain QUIC peers that violate the protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
 }
 
-/// Waits until something that other tasks bring about is true.
+/// Polls a condition until it holds.
 pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let end = tokio::time::Instant::now() + PATIENCE;
     while !is_true() {
@@ -74,7 +74,7 @@ pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 /// A plain QUIC client: with the certificate of a key or with none.
 pub(crate) struct Plain(pub(crate) quinn::Endpoint);
 
-/// What a plain client says in its handshake.
+/// The configuration of a plain client.
 pub(crate) fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
     client_with(key.map(|key| credentials(key, key)), alpn)
 }

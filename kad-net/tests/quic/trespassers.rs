@@ -1,4 +1,4 @@
-//! Peers that do not keep to the rules of connections of applications: each costs what is bounded, and only itself.
+//! Peers that violate the protocol of application connections cost bounded resources and do not affect others.
 
 #[path = "trespassers/hogs.rs"]
 mod hogs;
@@ -17,7 +17,8 @@ const UNKNOWN_STREAM: u64 = 3;
 const TOO_SLOW: u64 = 4;
 const VIOLATION: u64 = 16;
 const UNKNOWN_CONNECTION: u64 = 17;
-/// The bytes of a connection that is asked for.
+
+/// The header that requests a connection.
 fn connect(id: u8, protocol: &[u8]) -> Vec<u8> {
     let mut bytes = vec![3, 1];
     bytes.extend([id; 16]);
@@ -102,7 +103,7 @@ async fn invalid_streams_are_reset_with_an_error_code() {
         let (_send, mut recv) = open_with(&peer, &bytes).await;
         assert_eq!(reset_code(&mut recv).await, code, "{bytes:?}");
     }
-    // One that ends in the middle of its beginning.
+    // A stream that ends within its header.
     let (mut send, mut recv) = open_with(&peer, &connect(7, b"test")[..9]).await;
     send.finish().unwrap();
     assert_eq!(reset_code(&mut recv).await, VIOLATION);

@@ -1,4 +1,4 @@
-//! Peers that take as much as they get: of streams, of connections, of paths.
+//! Peers that open as many streams, connections and paths as they can.
 
 use super::*;
 
@@ -14,7 +14,7 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
         answers[usize::from(answer[0])] += 1;
     }
     assert_eq!(answers, [32, 0, 168]);
-    // Asked once more for one that is there: it is the same.
+    // A repeated request for an existing connection succeeds.
     let (mut send, mut recv) = open_with(&peer, &connect(0, b"test")).await;
     let _ = send.finish();
     assert_eq!(soon(recv.read_to_end(1)).await.unwrap(), [0]);
@@ -28,7 +28,7 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
         }
         all
     };
-    eventually("some were closed to make room", || {
+    eventually("some were evicted", || {
         idle.iter()
             .any(|(connection, _)| connection.close_reason().is_some())
     })
@@ -37,7 +37,10 @@ async fn a_flood_of_connections_and_peers_is_bounded() {
         .iter()
         .filter(|(connection, _)| connection.close_reason().is_none());
     assert!(open.count() <= 128);
-    assert!(peer.close_reason().is_none(), "who has connections stays");
+    assert!(
+        peer.close_reason().is_none(),
+        "a peer with connections is not evicted"
+    );
     assert!(victim.node.stats().refused <= 137);
 }
 
