@@ -33,14 +33,14 @@
 //! It does not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
 
 mod checks;
-mod exchange;
+mod fixture;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, PublicKey};
 
-use self::exchange::{Fixture, Keys};
+use self::fixture::{Fixture, Keys};
 use crate::Transport;
 
 /// Opens nodes of one network for the suite.

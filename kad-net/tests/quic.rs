@@ -11,13 +11,13 @@ mod conformance;
 mod delivery;
 #[path = "quic/identity.rs"]
 mod identity;
-#[path = "quic/life.rs"]
-mod life;
+#[path = "quic/lifecycle.rs"]
+mod lifecycle;
 #[path = "quic/limits.rs"]
 mod limits;
 #[path = "quic/nodes.rs"]
 mod nodes;
 #[path = "quic/streams.rs"]
 mod streams;
-#[path = "quic/trespassers.rs"]
-mod trespassers;
+#[path = "quic/violations.rs"]
+mod violations;

@@ -8,7 +8,7 @@ use kad_core::{Contact, Failure};
 use tokio::time::{Instant, sleep};
 
 use super::Factory;
-use super::exchange::{Fixture, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered};
+use super::fixture::{Fixture, Outcome, accepted, echoed, echoing, ensure, failed, is_numbered, numbered};
 use crate::{MAX_FRAME, Reply, Transport};
 
 /// Concurrent requests in each direction.

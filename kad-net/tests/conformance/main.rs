@@ -1,6 +1,6 @@
 //! The conformance suite holds for the memory transport, and detects each injected fault.
 
-mod planted;
+mod faults;
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -12,7 +12,7 @@ use kad_net::Transport as _;
 use kad_net::conformance::{self, Factory, Requirement};
 use kad_net::memory::{Conditions, MemoryTransport, Network};
 
-use self::planted::{Fault, Planted};
+use self::faults::{Fault, Planted};
 
 struct Memory {
     network: Network,

@@ -1,7 +1,7 @@
 //! Peers that violate the protocol of application connections cost bounded resources and do not affect others.
 
-#[path = "trespassers/hogs.rs"]
-mod hogs;
+#[path = "violations/floods.rs"]
+mod floods;
 
 use std::sync::Arc;
 use std::time::Duration;
