@@ -313,11 +313,7 @@ impl MemoryTransport {
         self.handshake(to.address).await;
         let started = Instant::now();
         let peer = self.dial(to.address, frame.len(), &forward, progress).await?;
-        let answer_with = async |bytes| {
-            self.network
-                .transmit(&peer, Some(&self.member), bytes, &back)
-                .await
-        };
+        let answer_with = |bytes| self.network.transmit(&peer, Some(&self.member), bytes, &back);
         if peer.contact.id != to.id {
             answer_with(0).await;
             self.member.count(|stats| stats.wrong_identity += 1);
