@@ -29,20 +29,18 @@
 //! # });
 //! ```
 //!
-//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused. It does
-//! not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
+//! The suite checks each [`Requirement`] with new nodes. It needs a tokio runtime with a clock, which may be paused.
+//! It does not measure speed and cannot detect tasks that a transport leaves behind; test that separately.
 
 mod checks;
-mod exchange;
-mod round_trips;
+mod fixture;
 
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kad_core::{Contact, Keypair, PublicKey};
 
-use self::exchange::Bench;
+use self::fixture::{Fixture, Keys};
 use crate::Transport;
 
 /// Opens nodes of one network for the suite.
@@ -56,12 +54,12 @@ pub trait Factory: Sync {
     fn open(&self, keypair: Keypair) -> impl Future<Output = Self::Transport> + Send;
 
     /// An address of the network without a node.
-    fn nowhere(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
+    fn unused_address(&self) -> impl Future<Output = <Self::Transport as Transport>::Address> + Send;
 
     /// Sends `frame` as a request to `to`, in the name of the public key `claimed` and without its secret. Returns when
     /// that has failed or the request was answered.
     ///
-    /// The default does nothing: the suite then cannot tell whether the transport checks proofs of identity at all.
+    /// The default does nothing: the suite then does not check whether the transport verifies identities.
     fn impersonate(
         &self,
         _claimed: PublicKey,
@@ -73,7 +71,7 @@ pub trait Factory: Sync {
 
     /// Cuts the connections of a node without notifying its peers, for example by opening it again at the same address.
     ///
-    /// The default returns the node unchanged: the suite then cannot tell whether dead connections are replaced.
+    /// The default returns the node unchanged: the suite then does not check whether dead connections are replaced.
     fn restart(
         &self,
         node: Self::Transport,
@@ -93,7 +91,7 @@ pub trait Factory: Sync {
 #[non_exhaustive]
 pub enum Requirement {
     /// The sender of a request is authenticated, and its reported address accepts requests.
-    ProvenIdentities,
+    Authentication,
     /// Only the intended node answers a request.
     WrongIdentityRefused,
     /// A request in the name of another key never arrives. Needs [`Factory::impersonate`].
@@ -103,7 +101,7 @@ pub enum Requirement {
     /// Frames of 0 to [`MAX_FRAME`](crate::MAX_FRAME) bytes arrive unchanged; larger ones never arrive.
     FrameSizes,
     /// Concurrent requests in both directions each get their own answer.
-    ManyAtOnce,
+    ConcurrentRequests,
     /// A request cancelled at any moment never arrives in part, and does not affect others.
     CancelledRequest,
     /// Dropping the future of `accept` loses no request.
@@ -111,17 +109,37 @@ pub enum Requirement {
     /// A request whose reply is dropped fails as busy.
     DroppedReply,
     /// A request to an address without a node fails as unreachable within the timeout.
-    Nowhere,
+    UnusedAddress,
     /// Answers report whether the connection was already open.
-    Warmth,
+    ConnectionReuse,
     /// Answers report their round-trip time without the time of the dial.
-    RoundTrips,
+    RoundTripTime,
     /// A request over a dead pooled connection succeeds after a second dial. Needs [`Factory::restart`].
-    SecondDial,
+    Redial,
     /// After `close`, all pending futures have resolved and new ones fail.
     Close,
     /// A peer that closes ends the requests that wait for it.
     PeerClosed,
+}
+
+impl Requirement {
+    const ALL: [Self; 15] = [
+        Self::Authentication,
+        Self::WrongIdentityRefused,
+        Self::ImpostorRefused,
+        Self::Identify,
+        Self::FrameSizes,
+        Self::ConcurrentRequests,
+        Self::CancelledRequest,
+        Self::CancelledAccept,
+        Self::DroppedReply,
+        Self::UnusedAddress,
+        Self::ConnectionReuse,
+        Self::RoundTripTime,
+        Self::Redial,
+        Self::Close,
+        Self::PeerClosed,
+    ];
 }
 
 /// A failed requirement.
@@ -140,38 +158,28 @@ pub struct Violation {
 /// # Errors
 /// If a requirement fails.
 pub async fn run<F: Factory>(factory: &F) -> Result<(), Violation> {
-    let bench = &mut Bench::new(factory);
-    checks::proven_identities(bench).await?;
-    checks::wrong_identity_refused(bench).await?;
-    checks::impostor_refused(bench).await?;
-    checks::identify(bench).await?;
-    checks::frame_sizes(bench).await?;
-    checks::many_at_once(bench).await?;
-    checks::cancelled_request(bench).await?;
-    checks::cancelled_accept(bench).await?;
-    checks::dropped_reply(bench).await?;
-    checks::nowhere(bench).await?;
-    checks::warmth(bench).await?;
-    round_trips::round_trips(bench).await?;
-    checks::second_dial(bench).await?;
-    checks::close(bench).await?;
-    checks::peer_closed(bench).await
-}
-
-impl Requirement {
-    fn violation(self, what: impl fmt::Display) -> Violation {
-        let what = what.to_string();
-        Violation {
-            requirement: self,
-            what,
-        }
+    let keys = Keys::default();
+    for requirement in Requirement::ALL {
+        let fixture = Fixture::open(factory, &keys).await;
+        let outcome = match requirement {
+            Requirement::Authentication => fixture.authentication().await,
+            Requirement::WrongIdentityRefused => fixture.wrong_identity_refused().await,
+            Requirement::ImpostorRefused => fixture.impostor_refused().await,
+            Requirement::Identify => fixture.identify().await,
+            Requirement::FrameSizes => fixture.frame_sizes().await,
+            Requirement::ConcurrentRequests => fixture.concurrent_requests().await,
+            Requirement::CancelledRequest => fixture.cancelled_request().await,
+            Requirement::CancelledAccept => fixture.cancelled_accept().await,
+            Requirement::DroppedReply => fixture.dropped_reply().await,
+            Requirement::UnusedAddress => fixture.unused_address().await,
+            Requirement::ConnectionReuse => fixture.connection_reuse().await,
+            Requirement::RoundTripTime => fixture.round_trip_time().await,
+            Requirement::Redial => fixture.redial().await,
+            Requirement::Close => fixture.closed().await,
+            Requirement::PeerClosed => fixture.peer_closed().await,
+        };
+        outcome.map_err(|what| Violation { requirement, what })?;
+        fixture.close().await;
     }
-
-    /// Returns an error of this requirement if `holds` is false.
-    fn check(self, holds: bool, what: impl fmt::Display) -> Result<(), Violation> {
-        match holds {
-            true => Ok(()),
-            false => Err(self.violation(what)),
-        }
-    }
+    Ok(())
 }

@@ -20,7 +20,7 @@
 //! # });
 //! ```
 //!
-//! Delays and losses are drawn from one seed, so a single-threaded run on the paused clock is reproducible. The first
+//! Delays and losses are derived from one seed, so a single-threaded run on the paused clock is reproducible. The first
 //! exchange of two nodes takes one more round trip, like the handshake of a real transport. No tasks are spawned:
 //! dropping the future of a request cancels it. There are no packets, so whole requests and answers are lost.
 //!
@@ -29,6 +29,7 @@
 
 mod member;
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -40,31 +41,31 @@ use kad_core::{Contact, Failure, NodeId};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use self::member::{Member, State, Warm};
-use crate::line::{HANDSHAKE, Line};
+use self::member::{Member, State};
+use crate::line::{HANDSHAKE_BYTES, Line};
 use crate::mutex::Mutex;
 use crate::{Answer, Inbound, MAX_FRAME, Reply, Transport, TransportError, TransportStats};
 
 /// Requests that wait at one node to be accepted. When full, further ones fail with [`Failure::Busy`].
 ///
-/// Enough if a dozen peers each send a STORE to every holder at once.
-pub const INBOX: usize = 256;
+/// Enough if a dozen peers each send a STORE to every replica at once.
+pub const INBOX_CAPACITY: usize = 256;
 
 /// Timeout of an unanswered request, as long as that of a QUIC handshake.
 ///
 /// It uses tokio's clock, so it passes at once if that clock is paused.
-pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Progress is reported for frames above this size in bytes, as over QUIC.
-const LARGE: usize = 2_400;
+const LARGE_FRAME: usize = 2_400;
 
 /// The callback of [`Transport::request_reporting`].
-type Report<'a> = &'a (dyn Fn(bool) + Sync);
+type Progress<'a> = &'a (dyn Fn(bool) + Sync);
 
 /// Delay and loss of the network.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Conditions {
-    /// One-way delay, drawn for each direction of each exchange. Default 0.
+    /// One-way delay, sampled for each direction of each exchange. Default 0.
     pub delay: RangeInclusive<Duration>,
     /// Share of requests and of answers that are lost, from 0 to 1. Default 0.
     pub loss: f64,
@@ -88,7 +89,7 @@ struct Shared {
     conditions: Conditions,
     inner: Mutex<Inner>,
     /// When the first frame was sent, the origin of all queue times.
-    began: OnceLock<Instant>,
+    origin: OnceLock<Instant>,
 }
 
 #[derive(Debug)]
@@ -103,7 +104,7 @@ struct Inner {
 }
 
 /// Delay and loss of one direction of an exchange.
-struct Way {
+struct Direction {
     delay: Duration,
     lost: bool,
 }
@@ -121,11 +122,11 @@ impl Network {
         Self(Arc::new(Shared {
             conditions,
             inner: Mutex::new(inner),
-            began: OnceLock::new(),
+            origin: OnceLock::new(),
         }))
     }
 
-    /// Adds a node and vouches for its id.
+    /// Adds a node. Its id counts as authenticated.
     ///
     /// A previous node at this address is disconnected, as if another process had taken over its port.
     #[must_use]
@@ -136,14 +137,14 @@ impl Network {
     /// Adds a node behind an access line, otherwise like [`join`](Self::join).
     #[must_use]
     pub fn join_over(&self, id: NodeId, address: SocketAddr, line: Line) -> MemoryTransport {
-        let (sender, inbox) = mpsc::channel(INBOX);
+        let (sender, inbox) = mpsc::channel(INBOX_CAPACITY);
         let mut inner = self.0.inner.lock();
         inner.joined += 1;
         let member = Arc::new(Member::new(Contact::new(id, address), inner.joined, sender, line));
         let previous = inner.members.insert(address, Arc::clone(&member));
         drop(inner);
         if let Some(previous) = previous {
-            previous.set(State::Cut);
+            previous.transition(State::Up, State::Disconnected);
         }
         MemoryTransport {
             network: self.clone(),
@@ -157,7 +158,7 @@ impl Network {
     /// Returns whether a connected node has this address.
     pub fn disconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.change(State::Up, State::Cut))
+            .is_some_and(|member| member.transition(State::Up, State::Disconnected))
     }
 
     /// Reverts [`disconnect`](Self::disconnect). Requests that were in flight stay lost.
@@ -165,7 +166,7 @@ impl Network {
     /// Returns whether a disconnected node has this address.
     pub fn reconnect(&self, address: SocketAddr) -> bool {
         self.find(address)
-            .is_some_and(|member| member.change(State::Cut, State::Up))
+            .is_some_and(|member| member.transition(State::Disconnected, State::Up))
     }
 
     /// Partitions the network: between these addresses and all others everything is lost until [`heal`](Self::heal).
@@ -180,77 +181,69 @@ impl Network {
         self.part([]);
     }
 
-    fn can_exchange(&self, one: SocketAddr, other: SocketAddr) -> bool {
-        let inner = self.0.inner.lock();
-        inner.partition.contains(&one) == inner.partition.contains(&other)
-    }
-
     fn find(&self, address: SocketAddr) -> Option<Arc<Member>> {
         self.0.inner.lock().members.get(&address).cloned()
     }
 
-    /// Removes a node, unless another one has its address by now.
+    /// Closes a node, and frees its address unless another node has taken it.
     fn leave(&self, member: &Member) {
-        let mut inner = self.0.inner.lock();
-        let address = member.contact.address;
-        if inner
-            .members
-            .get(&address)
-            .is_some_and(|there| there.number == member.number)
+        member.close();
+        if let Entry::Occupied(entry) = self.0.inner.lock().members.entry(member.contact.address)
+            && entry.get().number == member.number
         {
-            inner.members.remove(&address);
+            entry.remove();
         }
     }
 
-    /// Draws both directions at once, so that the order of draws is that in which requests begin.
-    fn draw(&self) -> [Way; 2] {
+    /// Samples both directions at once, so that random numbers are used in the order in which requests begin.
+    fn sample(&self) -> [Direction; 2] {
         let Conditions { delay, loss } = &self.0.conditions;
         let mut inner = self.0.inner.lock();
         std::array::from_fn(|_| {
-            let spread = delay.end().saturating_sub(*delay.start());
-            Way {
-                delay: *delay.start() + spread.mul_f64(inner.share()),
-                lost: inner.share() < *loss,
+            let range = delay.end().saturating_sub(*delay.start());
+            Direction {
+                delay: *delay.start() + range.mul_f64(inner.next_f64()),
+                lost: inner.next_f64() < *loss,
             }
         })
     }
 
-    /// Carries a frame over the line of the sender, the network and the line of the recipient.
-    async fn carry(&self, from: &Member, to: Option<&Member>, bytes: usize, way: &Way) {
+    /// Transmits a frame over the line of the sender, the network and the line of the recipient.
+    async fn transmit(&self, from: &Member, to: Option<&Member>, bytes: usize, direction: &Direction) {
         let now = self.now();
-        let line = *from.queues.lock().line();
-        let transit = self.transit(&line, to, bytes, way);
-        let left = from.queues.lock().send(now, bytes);
-        let sending = Sending {
+        let line = from.line();
+        let transit = self.transit(&line, to, bytes, direction);
+        let sent_at = from.queues.lock().send(now, bytes);
+        let queued = QueuedFrame {
             network: self,
             from,
             bytes,
-            left,
+            sent_at,
         };
-        wait(left.since(now) + transit).await;
-        drop(sending);
+        wait(sent_at.since(now) + transit).await;
+        drop(queued);
         if let Some(to) = to {
-            let arrives = left + transit;
+            let arrives = sent_at + transit;
             let received = to.queues.lock().receive(arrives, bytes, line.up);
             wait(received.since(arrives)).await;
         }
     }
 
-    /// The time of a frame between two lines, without that in their queues.
-    fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, way: &Way) -> Duration {
-        let to = to.map_or(Line::IDEAL, |to| *to.queues.lock().line());
-        from.transit(&to, way.delay, bytes, || self.0.inner.lock().share())
+    /// The time of a frame between two lines, without queuing delays.
+    fn transit(&self, from: &Line, to: Option<&Member>, bytes: usize, direction: &Direction) -> Duration {
+        let to = to.map_or(Line::IDEAL, Member::line);
+        from.transit(&to, direction.delay, bytes, || self.0.inner.lock().next_f64())
     }
 
     fn now(&self) -> kad_core::Instant {
-        let began = self.0.began.get_or_init(Instant::now);
-        kad_core::Instant::ZERO + began.elapsed()
+        let origin = self.0.origin.get_or_init(Instant::now);
+        kad_core::Instant::ZERO + origin.elapsed()
     }
 }
 
 impl Inner {
-    /// A number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
-    fn share(&mut self) -> f64 {
+    /// A random number from 0 to below 1, by SplitMix64 (Steele, Lea and Flood, 2014).
+    fn next_f64(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -260,19 +253,19 @@ impl Inner {
 }
 
 /// A frame on the uplink of a node. Dropping it early frees the time of its unsent bytes.
-struct Sending<'a> {
+struct QueuedFrame<'a> {
     network: &'a Network,
     from: &'a Member,
     bytes: usize,
-    left: kad_core::Instant,
+    sent_at: kad_core::Instant,
 }
 
-impl Drop for Sending<'_> {
+impl Drop for QueuedFrame<'_> {
     fn drop(&mut self) {
         self.from
             .queues
             .lock()
-            .cancel(self.network.now(), self.bytes, self.left);
+            .cancel(self.network.now(), self.bytes, self.sent_at);
     }
 }
 
@@ -290,23 +283,22 @@ impl MemoryTransport {
         &self,
         address: SocketAddr,
         bytes: usize,
-        way: &Way,
-        progress: Report<'_>,
+        direction: &Direction,
+        progress: Progress<'_>,
     ) -> Result<Arc<Member>, MemoryError> {
         let peer = self.network.find(address);
-        let waits = bytes > LARGE && self.member.queues.lock().line().up != u64::MAX;
+        let waits = bytes > LARGE_FRAME && self.member.line().up != u64::MAX;
         if waits {
             progress(false);
         }
         self.network
-            .carry(&self.member, peer.as_deref(), bytes, way)
+            .transmit(&self.member, peer.as_deref(), bytes, direction)
             .await;
         if waits {
             progress(true);
         }
-        let arrives = !way.lost && self.member.is_up() && self.can_reach(address);
         match self.network.find(address) {
-            Some(peer) if arrives && peer.is_up() => Ok(peer),
+            Some(peer) if self.arrives(address, direction) && peer.is_up() => Ok(peer),
             _ => Err(unreachable().await),
         }
     }
@@ -315,13 +307,13 @@ impl MemoryTransport {
         &self,
         to: &Contact<SocketAddr>,
         frame: Bytes,
-        progress: Report<'_>,
+        progress: Progress<'_>,
     ) -> Result<Answer, MemoryError> {
-        let [there, back] = self.network.draw();
+        let [forward, back] = self.network.sample();
         self.handshake(to.address).await;
         let started = Instant::now();
-        let peer = self.dial(to.address, frame.len(), &there, progress).await?;
-        let answer_with = async |bytes| self.network.carry(&peer, Some(&self.member), bytes, &back).await;
+        let peer = self.dial(to.address, frame.len(), &forward, progress).await?;
+        let answer_with = |bytes| self.network.transmit(&peer, Some(&self.member), bytes, &back);
         if peer.contact.id != to.id {
             answer_with(0).await;
             self.member.count(|stats| stats.wrong_identity += 1);
@@ -353,11 +345,10 @@ impl MemoryTransport {
         let answer = tokio::select! {
             biased;
             answer = answer => answer,
-            fate = disconnected(&self.member, &peer) => return Err(fate),
+            error = disconnected(&self.member, &peer) => return Err(error),
         };
         answer_with(answer.as_ref().map_or(0, Bytes::len)).await;
-        let arrives = !back.lost && self.member.is_up() && self.can_reach(to.address);
-        if !arrives || peer.state() == State::Cut {
+        if !self.arrives(to.address, &back) || peer.state() == State::Disconnected {
             return Err(unreachable().await);
         }
         match answer {
@@ -372,8 +363,11 @@ impl MemoryTransport {
         }
     }
 
-    fn can_reach(&self, address: SocketAddr) -> bool {
-        self.network.can_exchange(self.member.contact.address, address)
+    /// Whether a frame between this node and `address` arrives, as far as this node and the network are concerned.
+    fn arrives(&self, address: SocketAddr, direction: &Direction) -> bool {
+        let partition = &self.network.0.inner.lock().partition;
+        let same_side = partition.contains(&self.member.contact.address) == partition.contains(&address);
+        !direction.lost && self.member.is_up() && same_side
     }
 
     /// Waits for a handshake if the address belongs to a node without a connection to this one. Lost handshakes are
@@ -381,26 +375,29 @@ impl MemoryTransport {
     async fn handshake(&self, address: SocketAddr) {
         let unconnected = |peer: &Arc<Member>| peer.is_up() && !self.member.is_connected_to(peer.number);
         if let Some(peer) = self.network.find(address).filter(unconnected) {
-            let [there, back] = self.network.draw();
+            let [forward, back] = self.network.sample();
             // Its few bytes queue only on the uplink of this node.
             let now = self.network.now();
-            let left = self.member.queues.lock().send(now, HANDSHAKE);
-            let line = *self.member.queues.lock().line();
-            let transit = |way| self.network.transit(&line, Some(&peer), HANDSHAKE, way);
-            wait(left.since(now) + transit(&there) + transit(&back)).await;
+            let sent_at = self.member.queues.lock().send(now, HANDSHAKE_BYTES);
+            let line = self.member.line();
+            let transit = |direction| {
+                self.network
+                    .transit(&line, Some(&peer), HANDSHAKE_BYTES, direction)
+            };
+            wait(sent_at.since(now) + transit(&forward) + transit(&back)).await;
         }
     }
 
     /// Records a connection between the two nodes. Returns whether there was one.
     fn connect(&self, peer: &Member) -> bool {
-        let warm = self.member.warm(peer.number);
-        if warm == Warm::New {
+        let is_new = self.member.add_connection(peer.number);
+        if is_new {
             self.member.count(|stats| stats.dialled += 1);
-            if peer.warm(self.member.number) == Warm::New {
+            if peer.add_connection(self.member.number) {
                 peer.count(|stats| stats.accepted += 1);
             }
         }
-        warm == Warm::Known
+        !is_new
     }
 
     /// Runs a future until this transport is closed.
@@ -414,7 +411,7 @@ impl MemoryTransport {
         tokio::select! {
             biased;
             result = work => result,
-            () = self.member.until(|state| state == State::Closed) => Err(MemoryError::Closed),
+            () = self.member.wait_for(State::Closed) => Err(MemoryError::Closed),
         }
     }
 }
@@ -430,10 +427,10 @@ impl Transport for MemoryTransport {
 
     async fn identify(&self, address: &SocketAddr) -> Result<Contact<SocketAddr>, MemoryError> {
         self.unless_closed(async {
-            let [there, back] = self.network.draw();
-            let peer = self.dial(*address, HANDSHAKE, &there, &|_| ()).await?;
+            let [forward, back] = self.network.sample();
+            let peer = self.dial(*address, HANDSHAKE_BYTES, &forward, &|_| ()).await?;
             self.network
-                .carry(&peer, Some(&self.member), HANDSHAKE, &back)
+                .transmit(&peer, Some(&self.member), HANDSHAKE_BYTES, &back)
                 .await;
             if back.lost {
                 return Err(unreachable().await);
@@ -452,7 +449,7 @@ impl Transport for MemoryTransport {
         &self,
         to: &Contact<SocketAddr>,
         frame: Bytes,
-        progress: Report<'_>,
+        progress: Progress<'_>,
     ) -> Result<Answer, MemoryError> {
         if frame.len() > MAX_FRAME {
             return Err(MemoryError::TooLarge);
@@ -463,13 +460,12 @@ impl Transport for MemoryTransport {
     async fn accept(&self) -> Option<Inbound<SocketAddr, MemoryReply>> {
         tokio::select! {
             biased;
-            () = self.member.until(|state| state == State::Closed) => None,
+            () = self.member.wait_for(State::Closed) => None,
             inbound = async { self.inbox.lock().await.recv().await } => inbound,
         }
     }
 
     async fn close(&self) {
-        self.member.set(State::Closed);
         self.network.leave(&self.member);
         let mut inbox = self.inbox.lock().await;
         inbox.close();
@@ -483,7 +479,6 @@ impl Transport for MemoryTransport {
 
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
-        self.member.set(State::Closed);
         self.network.leave(&self.member);
     }
 }
@@ -546,23 +541,24 @@ async fn wait(delay: Duration) {
 
 /// The result of an unanswered request.
 async fn unreachable() -> MemoryError {
-    tokio::time::sleep(UNREACHABLE_AFTER).await;
+    tokio::time::sleep(REQUEST_TIMEOUT).await;
     MemoryError::Unreachable
 }
 
 /// Resolves when no answer can come any more: at once if the peer closed, after the timeout if a node was
 /// disconnected.
-async fn disconnected(us: &Member, peer: &Member) -> MemoryError {
+async fn disconnected(local: &Member, peer: &Member) -> MemoryError {
+    let timeout = async {
+        tokio::select! {
+            () = peer.wait_for(State::Disconnected) => {}
+            () = local.wait_for(State::Disconnected) => {}
+        }
+        unreachable().await
+    };
     tokio::select! {
         biased;
-        () = peer.until(|state| state == State::Closed) => MemoryError::Unreachable,
-        error = async {
-            tokio::select! {
-                () = peer.until(|state| state == State::Cut) => {}
-                () = us.until(|state| state == State::Cut) => {}
-            }
-            unreachable().await
-        } => error,
+        () = peer.wait_for(State::Closed) => MemoryError::Unreachable,
+        error = timeout => error,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Limits concurrent dials, and those without an answer.
+//! Limits concurrent dials, with a slow start for unanswered ones.
 //!
 //! A client of a small network dials all its nodes at once. Thirteen first packets are twice what a router with an
 //! uplink of 500 kbit/s buffers, and each lost one costs 300 ms. So only a few dials wait for their first answer, and
@@ -10,74 +10,65 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Dials that may wait for their first answer in the beginning: 6 KB, which such a router buffers.
-const FIRST: usize = 5;
+use super::error::QuicError;
 
-/// Answers after which one more dial may wait.
-const ANSWERS: usize = 4;
+/// Initial limit on unanswered dials: 6 KB, which such a router buffers.
+const INITIAL_UNANSWERED: usize = 5;
+
+/// Answers after which that limit grows by one.
+const ANSWERS_PER_PERMIT: usize = 4;
 
 /// Time after which a dial without an answer no longer counts, as its packet has left all queues.
-const UNANSWERED: Duration = Duration::from_millis(250);
+const UNANSWERED_TIMEOUT: Duration = Duration::from_millis(250);
 
 pub(crate) struct Dials {
-    /// Most concurrent dials.
     limit: usize,
-    under_way: Semaphore,
+    concurrent: Semaphore,
     unanswered: Semaphore,
     answers: AtomicUsize,
 }
-
-/// The transport is closed.
-pub(crate) struct Closed;
 
 impl Dials {
     pub(crate) fn new(limit: usize) -> Self {
         let limit = limit.clamp(1, Semaphore::MAX_PERMITS);
         Self {
             limit,
-            under_way: Semaphore::new(limit),
-            unanswered: Semaphore::new(FIRST.min(limit)),
+            concurrent: Semaphore::new(limit),
+            unanswered: Semaphore::new(INITIAL_UNANSWERED.min(limit)),
             answers: AtomicUsize::new(0),
         }
     }
 
-    /// Runs a dial once the limits allow it. `passes_uplink` is false for dials within this machine and the few of
-    /// applications, which do not wait for the answers of others.
-    pub(crate) async fn run<T, E>(
+    /// Runs a dial once the limits allow it. The slow start applies only if `passes_uplink`, which is false for
+    /// loopback and for the few dials of applications.
+    pub(crate) async fn run<T>(
         &self,
         passes_uplink: bool,
-        dial: impl Future<Output = Result<T, E>>,
-    ) -> Result<Result<T, E>, Closed> {
-        let _under_way = self.under_way.acquire().await.map_err(|_| Closed)?;
-        if !passes_uplink {
-            return Ok(dial.await);
-        }
-        let unanswered = self.unanswered.acquire().await.map_err(|_| Closed)?;
+        dial: impl Future<Output = Result<T, QuicError>>,
+    ) -> Result<T, QuicError> {
+        let _permit = self.concurrent.acquire().await.map_err(|_| QuicError::Closed)?;
         tokio::pin!(dial);
-        match timeout(UNANSWERED, &mut dial).await {
-            Ok(dialled) => {
-                if dialled.is_ok() {
-                    self.on_answer();
-                }
-                Ok(dialled)
-            }
-            Err(_) => {
-                drop(unanswered);
-                Ok(dial.await)
+        if passes_uplink {
+            let _permit = self.unanswered.acquire().await.map_err(|_| QuicError::Closed)?;
+            if let Ok(result) = timeout(UNANSWERED_TIMEOUT, &mut dial).await {
+                return result.inspect(|_| self.on_answer());
             }
         }
+        dial.await
     }
 
     fn on_answer(&self) {
         let answers = self.answers.fetch_add(1, Relaxed) + 1;
-        if answers.is_multiple_of(ANSWERS) && FIRST + answers / ANSWERS <= self.limit {
+        if answers.is_multiple_of(ANSWERS_PER_PERMIT)
+            && INITIAL_UNANSWERED + answers / ANSWERS_PER_PERMIT <= self.limit
+        {
             self.unanswered.add_permits(1);
         }
     }
 
     /// Ends all waiting dials.
     pub(crate) fn close(&self) {
-        self.under_way.close();
+        self.concurrent.close();
         self.unanswered.close();
     }
 }
@@ -91,33 +82,36 @@ mod tests {
 
     use super::*;
 
-    /// The most dials that wait at the same time, if each of the given number takes this long.
-    async fn most_at_once(dials: &Dials, count: usize, takes: Duration) -> u32 {
+    /// Runs `count` dials that each take this long, and returns the peak number of concurrent ones.
+    async fn peak_concurrency(dials: &Dials, count: usize, takes: Duration) -> u32 {
         let (now, most) = (AtomicU32::new(0), AtomicU32::new(0));
         let all = (0..count).map(|_| {
             dials.run(true, async {
                 most.fetch_max(now.fetch_add(1, Relaxed) + 1, Relaxed);
                 sleep(takes).await;
                 now.fetch_sub(1, Relaxed);
-                Ok::<_, ()>(())
+                Ok(())
             })
         });
-        assert!(join_all(all).await.iter().all(|one| matches!(one, Ok(Ok(())))));
+        assert!(join_all(all).await.iter().all(Result::is_ok));
         most.into_inner()
     }
 
     #[tokio::test(start_paused = true)]
     async fn few_dials_wait_at_first_and_more_after_answers() {
         let (dials, quick) = (Dials::new(64), Duration::from_millis(50));
-        assert_eq!(most_at_once(&dials, FIRST * 3, quick).await, FIRST as u32 + 1);
-        most_at_once(&dials, 1000, quick).await;
-        assert_eq!(most_at_once(&dials, 1000, quick).await, 64);
+        assert_eq!(
+            peak_concurrency(&dials, INITIAL_UNANSWERED * 3, quick).await,
+            INITIAL_UNANSWERED as u32 + 1
+        );
+        peak_concurrency(&dials, 1000, quick).await;
+        assert_eq!(peak_concurrency(&dials, 1000, quick).await, 64);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_dead_hold_up_the_others_for_a_moment_only() {
+    async fn unanswered_dials_delay_others_only_briefly() {
         let dials = Dials::new(64);
-        let dead = most_at_once(&dials, 20, Duration::from_secs(5));
+        let dead = peak_concurrency(&dials, 20, Duration::from_secs(5));
         assert_eq!(tokio::time::timeout(Duration::from_secs(6), dead).await, Ok(20));
     }
 }

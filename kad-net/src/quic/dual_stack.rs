@@ -23,7 +23,7 @@ const MAX_PEERS: usize = 2048;
 const MAX_CLAIMS: usize = 64;
 
 /// How long an address stays valid after a peer was reached there.
-const LIFETIME: Duration = Duration::from_secs(60 * 60);
+const ADDRESS_LIFETIME: Duration = Duration::from_secs(60 * 60);
 
 /// Whether the operating system has a route. Connecting a UDP socket looks it up without sending anything.
 pub(crate) fn has_route(to: IpAddr) -> bool {
@@ -59,81 +59,55 @@ pub(crate) fn first_for(local: NodeId, peer: NodeId) -> Family {
     }
 }
 
-/// The addresses at which this node has reached peers, in each address family. They may be passed on to others; claimed
-/// addresses are dialled first.
+/// The addresses at which this node has reached peers, in each address family. Only these are passed on to others; an
+/// address that is merely claimed has to be dialled first.
 #[derive(Default)]
 pub(crate) struct AddressBook(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    peers: BTreeMap<NodeId, PeerAddresses>,
+    /// For each [`Family`], the address and when the peer was reached there.
+    peers: BTreeMap<NodeId, [Option<(SocketAddr, Instant)>; 2]>,
     claims: VecDeque<(NodeId, SocketAddr)>,
 }
 
-#[derive(Default)]
-struct PeerAddresses {
-    v4: Option<(SocketAddr, Instant)>,
-    v6: Option<(SocketAddr, Instant)>,
-}
-
-impl PeerAddresses {
-    const fn of(&self, family: Family) -> Option<(SocketAddr, Instant)> {
-        match family {
-            Family::V4 => self.v4,
-            Family::V6 => self.v6,
-        }
-    }
-
-    fn last(&self) -> Option<Instant> {
-        let at = |place: Option<(SocketAddr, Instant)>| place.map(|(_, at)| at);
-        at(self.v4).max(at(self.v6))
-    }
-}
-
 impl AddressBook {
-    /// A dial to this address reached the authenticated peer.
-    pub(crate) fn note(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        let mut inner = self.0.lock();
-        let peers = &mut inner.peers;
+    /// Records that a dial to this address reached the authenticated peer.
+    pub(crate) fn insert(&self, now: Instant, peer: NodeId, at: SocketAddr) {
+        let peers = &mut self.0.lock().peers;
         if peers.len() >= MAX_PEERS && !peers.contains_key(&peer) {
-            let oldest = peers.iter().min_by_key(|(_, places)| places.last());
-            if let Some(oldest) = oldest.map(|(id, _)| *id) {
+            let oldest = peers
+                .iter()
+                .min_by_key(|(_, entries)| entries.iter().flatten().map(|(_, time)| time).max());
+            if let Some((&oldest, _)) = oldest {
                 peers.remove(&oldest);
             }
         }
-        let places = peers.entry(peer).or_default();
-        match Family::of(at.ip()) {
-            Family::V4 => places.v4 = Some((at, now)),
-            Family::V6 => places.v6 = Some((at, now)),
-        }
+        peers.entry(peer).or_default()[Family::of(at.ip()) as usize] = Some((at, now));
     }
 
-    /// The peer does not answer there any more.
-    pub(crate) fn forget(&self, peer: NodeId, at: SocketAddr) {
-        if let Some(places) = self.0.lock().peers.get_mut(&peer) {
-            let there = |place: &mut (SocketAddr, Instant)| place.0 == at;
-            // Neither address is known any more.
-            let _ = places.v4.take_if(there);
-            let _ = places.v6.take_if(there);
+    /// Removes an address at which the peer no longer answers.
+    pub(crate) fn remove(&self, peer: NodeId, at: SocketAddr) {
+        if let Some(entries) = self.0.lock().peers.get_mut(&peer) {
+            entries[Family::of(at.ip()) as usize].take_if(|(address, _)| *address == at);
         }
     }
 
     /// The address at which a peer was reached in this family.
     pub(crate) fn place(&self, now: Instant, peer: &NodeId, family: Family) -> Option<SocketAddr> {
-        let (at, since) = self.0.lock().peers.get(peer)?.of(family)?;
-        (now.since(since) < LIFETIME).then_some(at)
+        let (at, since) = self.0.lock().peers.get(peer)?[family as usize]?;
+        (now.since(since) < ADDRESS_LIFETIME).then_some(at)
     }
 
-    /// The address of a peer in both families, if it was reached in the other one.
-    pub(crate) fn address(&self, now: Instant, peer: &NodeId, met: SocketAddr) -> Option<QuicAddress> {
-        let other = self.place(now, peer, Family::of(met.ip()).other())?;
-        QuicAddress::new(&[met, other])
+    /// `known` together with the peer's address in the other family, if it was reached there.
+    pub(crate) fn address(&self, now: Instant, peer: &NodeId, known: SocketAddr) -> Option<QuicAddress> {
+        let other = self.place(now, peer, Family::of(known.ip()).other())?;
+        QuicAddress::new(&[known, other])
     }
 
-    /// A claimed address of the peer in the other family.
+    /// Queues an unconfirmed address for a dial, unless the peer was already reached in that family.
     pub(crate) fn claim(&self, now: Instant, peer: NodeId, at: SocketAddr) {
-        let known = self.place(now, &peer, Family::of(at.ip())).is_some();
-        if known {
+        if self.place(now, &peer, Family::of(at.ip())).is_some() {
             return;
         }
         let claims = &mut self.0.lock().claims;
@@ -144,11 +118,10 @@ impl AddressBook {
         }
     }
 
-    /// Removes some claims, the oldest first.
-    pub(crate) fn take_claims(&self, most: usize) -> Vec<(NodeId, SocketAddr)> {
+    /// Removes up to `limit` claims, the oldest first.
+    pub(crate) fn take_claims(&self, limit: usize) -> Vec<(NodeId, SocketAddr)> {
         let claims = &mut self.0.lock().claims;
-        let taken = most.min(claims.len());
-        claims.drain(..taken).collect()
+        claims.drain(..limit.min(claims.len())).collect()
     }
 }
 
@@ -169,31 +142,35 @@ mod tests {
         let reached = AddressBook::default();
         let v4: SocketAddr = "8.8.8.8:4001".parse().unwrap();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
-        let told = |secs, met: SocketAddr| {
-            let both = reached.address(at(secs), &peer(1), met);
-            both.unwrap_or_else(|| met.into()).to_string()
+        let address = |secs, known: SocketAddr| {
+            let both = reached.address(at(secs), &peer(1), known);
+            both.unwrap_or_else(|| known.into()).to_string()
         };
-        assert_eq!(told(0, v4), "8.8.8.8:4001");
-        reached.note(at(0), peer(1), v6);
-        assert_eq!(told(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
-        assert_eq!(told(1, v6), "[2001:db8::1]:4001", "nobody reached it over IPv4");
-        reached.note(at(10), peer(1), v4);
-        assert_eq!(told(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
-        assert_eq!(told(3_600, v4), "8.8.8.8:4001", "too long ago");
+        assert_eq!(address(0, v4), "8.8.8.8:4001");
+        reached.insert(at(0), peer(1), v6);
+        assert_eq!(address(1, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(
+            address(1, v6),
+            "[2001:db8::1]:4001",
+            "it was not reached over IPv4"
+        );
+        reached.insert(at(10), peer(1), v4);
+        assert_eq!(address(11, v6), "8.8.8.8:4001,[2001:db8::1]:4001");
+        assert_eq!(address(3_600, v4), "8.8.8.8:4001", "too long ago");
         let elsewhere = "[2001:db8::2]:4001".parse().unwrap();
-        reached.note(at(20), peer(1), v6);
-        reached.forget(peer(1), elsewhere);
-        assert_eq!(told(21, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
-        reached.forget(peer(1), v6);
-        assert_eq!(told(21, v4), "8.8.8.8:4001");
+        reached.insert(at(20), peer(1), v6);
+        reached.remove(peer(1), elsewhere);
+        assert_eq!(address(21, v4), "8.8.8.8:4001,[2001:db8::1]:4001");
+        reached.remove(peer(1), v6);
+        assert_eq!(address(21, v4), "8.8.8.8:4001");
     }
 
     #[test]
-    fn peers_that_are_remembered_are_bounded_and_the_oldest_are_forgotten_first() {
+    fn the_address_book_is_bounded_and_evicts_the_oldest_peer() {
         let reached = AddressBook::default();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
         for n in 0..2 * MAX_PEERS as u64 {
-            reached.note(at(n), peer(n), v6);
+            reached.insert(at(n), peer(n), v6);
         }
         assert_eq!(reached.0.lock().peers.len(), MAX_PEERS);
         let newest = 2 * MAX_PEERS as u64 - 1;
@@ -202,16 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_peers_is_looked_at_once_and_bounded() {
+    fn claims_are_bounded_and_taken_once() {
         let reached = AddressBook::default();
         let v6: SocketAddr = "[2001:db8::1]:4001".parse().unwrap();
-        reached.note(at(0), peer(0), v6);
+        reached.insert(at(0), peer(0), v6);
         let last = 2 * MAX_CLAIMS as u64;
-        // Where the first one is, is known.
+        // The address of the first peer is already confirmed.
         for n in std::iter::once(0).chain((1..=last).rev()) {
             reached.claim(at(1), peer(n), v6);
         }
-        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "what was said first");
+        assert_eq!(reached.take_claims(1), [(peer(last), v6)], "the oldest claim");
         assert_eq!(reached.take_claims(usize::MAX / 2).len(), MAX_CLAIMS - 1);
         assert!(reached.take_claims(1).is_empty());
     }

@@ -9,7 +9,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
@@ -24,7 +24,7 @@ use super::tasks::TaskToken;
 
 /// An open socket.
 pub(crate) struct Socket {
-    /// The address that was asked for.
+    /// The requested address, whose port may be zero.
     pub(super) address: SocketAddr,
     quic: Arc<dyn AsyncUdpSocket>,
     send_now: Arc<SendNow>,
@@ -41,7 +41,7 @@ impl Socket {
                 return Err(BindError::TwoOfAFamily { first, second });
             }
         }
-        let open = |&address| Self::open(address).map_err(|e| BindError::of_io(address, e));
+        let open = |&address| Self::open(address).map_err(|e| BindError::from_io(address, e));
         listen.iter().map(open).collect()
     }
 
@@ -83,7 +83,7 @@ pub(crate) struct DemuxSocket {
     counters: Arc<SocketCounters>,
     extension: Arc<dyn Extension>,
     /// quinn's tasks hold the socket until they end.
-    _alive: TaskToken,
+    _token: TaskToken,
 }
 
 impl DemuxSocket {
@@ -91,17 +91,17 @@ impl DemuxSocket {
         socket: Socket,
         counters: Arc<SocketCounters>,
         extension: Arc<dyn Extension>,
-        alive: TaskToken,
+        token: TaskToken,
     ) -> Arc<Self> {
         let wrapped = Arc::new(Self {
             inner: socket.quic,
             _send_now: socket.send_now.clone(),
             counters,
-            extension: extension.clone(),
-            _alive: alive,
+            extension,
+            _token: token,
         });
         let quic: Arc<dyn AsyncUdpSocket> = wrapped.clone();
-        extension.socket_opened(&socket.send_now, &quic);
+        wrapped.extension.socket_opened(&socket.send_now, &quic);
         wrapped
     }
 
@@ -143,17 +143,12 @@ impl AsyncUdpSocket for DemuxSocket {
         }
         self.extension.transmitting(transmit.destination.ip());
         match self.inner.try_send(transmit) {
-            Ok(()) => {
-                counters.sent(datagrams, transmit.contents.len());
-                Ok(())
-            }
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(e),
-            // Closed ports, outages and firewalls: QUIC sends the lost datagram again.
-            Err(_) => {
-                counters.count(Count::Error);
-                Ok(())
-            }
+            Ok(()) => counters.sent(datagrams, transmit.contents.len()),
+            Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Err(e),
+            // Closed ports, outages and firewalls: QUIC retransmits the data.
+            Err(_) => counters.count(Count::Error),
         }
+        Ok(())
     }
 
     fn poll_recv(
@@ -163,28 +158,23 @@ impl AsyncUdpSocket for DemuxSocket {
         meta: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let counters = &self.counters;
-        for _ in 0..DISCARDS_AT_ONCE {
-            match self.inner.poll_recv(cx, bufs, meta) {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Ok(count)) => {
-                    let datagrams: usize = meta
-                        .iter()
-                        .take(count)
-                        .map(|m| m.len.div_ceil(m.stride.max(1)))
-                        .sum();
-                    if !counters.is_silent() {
-                        let bytes: usize = meta.iter().take(count).map(|m| m.len).sum();
-                        counters.received(datagrams as u64, bytes);
-                        for (buf, meta) in bufs.iter_mut().zip(meta).take(count) {
-                            self.demux(buf, meta);
-                        }
-                        // quinn skips empty buffers and polls again.
-                        return Poll::Ready(Ok(count));
-                    }
-                    counters.add(Count::Swallowed, datagrams as u64);
-                }
-                Poll::Ready(Err(_)) => counters.count(Count::Error),
+        for _ in 0..DISCARDS_PER_POLL {
+            let Ok(count) = ready!(self.inner.poll_recv(cx, bufs, meta)) else {
+                counters.count(Count::Error);
+                continue;
+            };
+            let batch = || meta.iter().take(count);
+            let datagrams = batch().map(|m| m.len.div_ceil(m.stride.max(1)) as u64).sum();
+            if counters.is_silent() {
+                counters.add(Count::Swallowed, datagrams);
+                continue;
             }
+            counters.received(datagrams, batch().map(|m| m.len).sum());
+            for (buf, meta) in bufs.iter_mut().zip(meta).take(count) {
+                self.demux(buf, meta);
+            }
+            // quinn skips empty buffers and polls again.
+            return Poll::Ready(Ok(count));
         }
         // Other tasks run before the next batch is dropped.
         cx.waker().wake_by_ref();
@@ -241,4 +231,4 @@ const RECEIVE_BUFFER: usize = 1024 * 1024;
 const SEND_BUFFER: usize = 640 * 1024;
 
 /// Batches that a silenced socket drops before it yields; each is at most 32 reads.
-const DISCARDS_AT_ONCE: usize = 8;
+const DISCARDS_PER_POLL: usize = 8;

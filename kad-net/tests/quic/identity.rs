@@ -67,7 +67,7 @@ async fn member_of_another_network_is_recognised() {
 async fn client_without_certificate_is_refused() {
     let a = node(1);
     let plain = Plain::new(None, &format!("nkad/3/{}", network()));
-    // In TLS 1.3 the client is done first, and hears of its refusal a moment later.
+    // In TLS 1.3 the client is done first, and is refused a moment later.
     if let Ok(connection) = plain.try_connect(&a).await {
         let reason = soon(connection.closed()).await;
         assert!(
@@ -161,7 +161,7 @@ async fn ipv6_and_ipv4_nodes_meet_on_the_family_that_both_have() {
 }
 
 #[tokio::test]
-async fn binding_says_in_words_what_is_wrong() {
+async fn bind_errors_name_their_cause() {
     let a = node(1);
     let taken = a.local().address.sockets()[0];
     let try_bind =

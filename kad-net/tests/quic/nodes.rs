@@ -1,4 +1,4 @@
-//! Nodes for the tests, and plain QUIC peers that do not keep to the rules.
+//! Nodes for the tests, and plain QUIC peers that violate the protocol.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ pub(crate) async fn soon<F: Future>(future: F) -> F::Output {
     tokio::time::timeout(PATIENCE, future).await.expect("it hangs")
 }
 
-/// Waits until something that other tasks bring about is true.
+/// Polls a condition until it holds.
 pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let end = tokio::time::Instant::now() + PATIENCE;
     while !is_true() {
@@ -74,7 +74,7 @@ pub(crate) async fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 /// A plain QUIC client: with the certificate of a key or with none.
 pub(crate) struct Plain(pub(crate) quinn::Endpoint);
 
-/// What a plain client says in its handshake.
+/// The configuration of a plain client.
 pub(crate) fn client(key: Option<&Keypair>, alpn: &str) -> quinn::ClientConfig {
     client_with(key.map(|key| credentials(key, key)), alpn)
 }
@@ -91,7 +91,7 @@ pub(crate) fn client_with(credentials: Option<Arc<SingleCertAndKey>>, alpn: &str
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anyone));
+        .with_custom_certificate_verifier(Arc::new(NoVerifier));
     let mut tls = match credentials {
         None => builder.with_no_client_auth(),
         Some(credentials) => builder.with_client_cert_resolver(credentials),
@@ -138,9 +138,9 @@ pub(crate) fn certificate(key: &Keypair) -> (CertificateDer<'static>, PrivateKey
 
 /// Accepts every peer without verification.
 #[derive(Debug)]
-struct Anyone;
+struct NoVerifier;
 
-impl rustls::client::danger::ServerCertVerifier for Anyone {
+impl rustls::client::danger::ServerCertVerifier for NoVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

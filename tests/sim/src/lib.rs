@@ -7,7 +7,7 @@
 //! The same seed gives the same events in the same order, which a running hash ([`Trace`]) verifies. Runs with
 //! different seeds can share a process and its threads ([`Plan`]) without affecting each other.
 //!
-//! The simulator never fills tables from an oracle, reads a real clock or draws entropy, and it drives the core only
+//! The simulator never fills tables from an oracle, reads a real clock or uses entropy, and it drives the core only
 //! through the driver contract. A target that was not measured counts as missed. CPU time and packets smaller than a
 //! message are not modelled; bandwidth and queues are modelled only with [`Lines`]. `docs/simulation.md` describes the
 //! consequences.
@@ -27,7 +27,7 @@
 //!     world.run_for(Duration::from_secs(60));
 //!     let mut keys = Vec::new();
 //!     for value in 0..20u8 {
-//!         let (node, now) = (world.anyone(), world.now().unix);
+//!         let (node, now) = (world.random_server(), world.now().unix);
 //!         let expiry = now + Duration::from_secs(3600);
 //!         let record = Record::immutable(&[value], expiry, world.rules(), now).expect("it is short");
 //!         keys.push(record.key());
@@ -39,7 +39,7 @@
 //!         }
 //!     }
 //!     let is_found = |key| {
-//!         let (node, read) = (world.anyone(), Read::First);
+//!         let (node, read) = (world.random_server(), Read::First);
 //!         let (outcome, _) = world.ask(node, Command::FindValue { key, kind: Kind::Immutable, read });
 //!         matches!(outcome, Ok(outcome::Found { records, .. }) if !records.is_empty())
 //!     };
@@ -57,14 +57,14 @@
 //!
 //! | where | what |
 //! |---|---|
-//! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Happening`] |
+//! | [`World`] | the nodes, the event queue, and notifications for the experiment: [`Notification`] |
 //! | [`Links`], [`Delay`] | delay, jitter, loss, connection setup |
-//! | [`Lines`] | access lines with a rate and a queue in each direction, if wanted |
+//! | [`Lines`] | access lines with a rate and a queue in each direction (optional) |
 //! | [`nat`] | NAT types, and outcomes of connection attempts |
 //! | [`Sessions`], [`SessionTrace`] | churn models |
 //! | [`adversary`] | nodes that violate the protocol |
-//! | [`Place`], [`Site`] | addresses and address groups |
-//! | [`Census`] | the ground truth for lookups |
+//! | [`SimAddress`], [`Site`] | addresses and address groups |
+//! | [`NodeSet`] | the ground truth for lookups |
 //! | [`load`] | operations started at a fixed rate, and their outcomes |
 //! | [`traffic`] | message counts and encoded sizes |
 //! | [`report`] | results, published references and charts |
@@ -75,19 +75,19 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod address;
 pub mod adversary;
 pub mod batch;
-mod census;
 mod check;
-mod dice;
 pub mod experiments;
 mod links;
 pub mod load;
 mod memory;
 pub mod nat;
-mod place;
+mod node_set;
 mod queue;
 pub mod report;
+mod rng;
 pub mod scenario;
 mod sessions;
 mod store;
@@ -96,16 +96,16 @@ mod trace;
 pub mod traffic;
 mod world;
 
+pub use self::address::{SimAddress, Site, WIDE_GROUPS};
 pub use self::batch::{Plan, Subject};
-pub use self::census::Census;
 pub use self::check::{SEED_VARIABLE, check};
-pub use self::dice::Dice;
 pub use self::links::{Delay, Lines, Links, MIX};
-pub use self::place::{Place, Site, WIDE_GROUPS};
+pub use self::node_set::NodeSet;
 pub use self::report::Report;
+pub use self::rng::Dice;
 pub use self::scenario::Scenario;
-pub use self::sessions::{MAX_TRACE, Returns, SessionTrace, Sessions, Span, TraceError};
+pub use self::sessions::{DurationModel, MAX_TRACE, Returns, SessionTrace, Sessions, TraceError};
 pub use self::summary::{Figure, Summary};
 pub use self::trace::Trace;
 pub use self::traffic::Traffic;
-pub use self::world::{BEGINNING, Growth, Happening, Served, World};
+pub use self::world::{Growth, Notification, START_TIME, Served, World};

@@ -6,12 +6,12 @@
 //! The phases, in order: nodes join one by one; Sybils join; the network settles; attacks start; values are stored; a
 //! share of the nodes crashes; churn starts; the load starts, and is measured after the warm-up.
 
-mod enemies;
+mod adversaries;
 mod error;
 mod file;
 mod load;
-mod play;
-mod reading;
+mod parser;
+mod phases;
 mod tables;
 mod values;
 
@@ -24,7 +24,7 @@ use kad_core::{Config, Duration, Key};
 pub use self::error::ScenarioError;
 use crate::batch::Subject;
 use crate::experiments::{Setup, node_bytes};
-use crate::{Growth, Links, Place, Report, SessionTrace, Sessions, Site};
+use crate::{Growth, Links, Report, SessionTrace, Sessions, SimAddress, Site};
 
 /// A network, and what happens to it.
 #[derive(Debug, Clone)]
@@ -39,14 +39,14 @@ pub struct Scenario {
     config: Arc<Config>,
     links: Links,
     partition: Option<Partition>,
-    life: Life,
+    churn: Churn,
     adversaries: Vec<Group>,
     load: Load,
 }
 
 /// The churn model.
 #[derive(Debug, Clone)]
-enum Life {
+enum Churn {
     /// No churn.
     Still,
     /// Sessions drawn from distributions.
@@ -58,7 +58,7 @@ enum Life {
 /// A network partition.
 #[derive(Debug, Clone, Copy)]
 struct Partition {
-    /// From the beginning of what is measured.
+    /// The start, relative to that of the measurement.
     at: Duration,
     lasts: Duration,
     /// The share of nodes that are cut off.
@@ -71,7 +71,7 @@ struct Group {
     kind: Kind,
     members: Members,
     /// Contacts per forged response.
-    told: usize,
+    contacts_per_response: usize,
     /// The number of nodes whose tables are flooded.
     victims: usize,
     /// Requests per victim and second.
@@ -124,7 +124,7 @@ struct Load {
     duration: Duration,
 }
 
-/// A file larger than this is no scenario: the example with every field has some 3 KB.
+/// The size limit of a scenario file; the example with every field has about 3 KB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 impl Scenario {
@@ -148,7 +148,7 @@ impl Scenario {
     /// # Errors
     /// As [`read`](Self::read).
     pub fn parse(path: &Path, text: &str) -> Result<Self, ScenarioError> {
-        reading::parse(path, text)
+        parser::parse(path, text)
     }
 
     /// The title given in the file.
@@ -157,19 +157,19 @@ impl Scenario {
         &self.title
     }
 
-    /// Nodes, as the file has it; Sybils are not counted.
+    /// The number of nodes in the file, without Sybils.
     #[must_use]
     pub const fn nodes(&self) -> usize {
         self.nodes
     }
 
-    /// The most nodes that this scenario can be run with: the simulation must number the Sybils, too.
+    /// The maximum number of nodes, which leaves addresses for the Sybils.
     #[must_use]
-    pub fn most_nodes(&self) -> usize {
-        Place::MAX_NUMBER as usize - self.sybils()
+    pub fn max_nodes(&self) -> usize {
+        SimAddress::MAX_NUMBER as usize - self.sybils()
     }
 
-    /// The fewest nodes that make a network.
+    /// The minimum number of nodes.
     pub const MIN_NODES: usize = 2;
 
     /// The number of Sybil nodes.
@@ -192,9 +192,9 @@ impl Subject for Scenario {
     fn memory(&self, nodes: usize) -> u64 {
         /// A record in a store: the map's entries, its times, the record's own fields.
         const RECORD_BYTES: u64 = 400;
-        let traced = match &self.life {
-            Life::Trace(trace) => trace.nodes(),
-            Life::Still | Life::Sessions(_) => 0,
+        let traced = match &self.churn {
+            Churn::Trace(trace) => trace.nodes(),
+            Churn::Still | Churn::Sessions(_) => 0,
         };
         let nodes = (nodes.max(traced) + self.sybils()) as u64;
         let wide: u64 = self.config.table.wide.iter().map(|&size| u64::from(size)).sum();
@@ -208,7 +208,7 @@ impl Subject for Scenario {
     }
 
     fn run(&self, setup: &Setup<'_>) -> Report {
-        play::play(self, setup)
+        phases::play(self, setup)
     }
 }
 

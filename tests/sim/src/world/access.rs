@@ -1,7 +1,7 @@
 //! The access lines of the nodes: a message takes time for its bytes, and queues in each direction.
 
 use kad_core::{Duration, Instant, Request};
-use kad_net::line::{FIRST_FLIGHT, HANDSHAKE, Line, Queues};
+use kad_net::line::{FIRST_FLIGHT, HANDSHAKE_BYTES, Line, Queues};
 
 use super::{Arrival, World};
 use crate::traffic::request_bytes;
@@ -10,7 +10,7 @@ use crate::traffic::request_bytes;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Access {
     queues: Queues,
-    /// When the node went down last. What it had not sent by then is lost.
+    /// When the node last stopped. Bytes that were unsent then are lost.
     down: Instant,
     /// Bytes that the node has put into the queue of its uplink.
     uploaded: u64,
@@ -28,7 +28,7 @@ impl Access {
 
 /// A message between two access lines.
 #[derive(Debug)]
-pub(super) struct Crossing {
+pub(super) struct InTransit {
     from: u32,
     to: u32,
     /// How long it takes without the lines.
@@ -36,13 +36,13 @@ pub(super) struct Crossing {
     bytes: usize,
     /// When it was put into the queue of the sender's uplink, and when its last byte has left.
     sent: Option<(Instant, Instant)>,
-    /// What the message is once it has arrived.
+    /// The event of its delivery.
     arrival: Arrival,
 }
 
 impl World {
-    /// Carries a message that can be sent `at` a time from one node to another.
-    pub(super) fn carry(
+    /// Transmits a message from one node to another, starting at `at`.
+    pub(super) fn transmit(
         &mut self,
         at: Instant,
         (from, to): (u32, u32),
@@ -54,7 +54,7 @@ impl World {
             self.queue.push(at + transit, arrival);
             return;
         }
-        let crossing = Crossing {
+        let message = InTransit {
             from,
             to,
             transit,
@@ -63,47 +63,47 @@ impl World {
             arrival,
         };
         if at > self.now {
-            self.queue.push(at, Arrival::Crossing(Box::new(crossing)));
+            self.queue.push(at, Arrival::InTransit(Box::new(message)));
         } else {
-            self.cross(crossing);
+            self.advance_in_transit(message);
         }
     }
 
     /// Puts a message into the queue of its sender's uplink or, once it has crossed that, of its receiver's downlink.
-    pub(super) fn cross(&mut self, mut crossing: Crossing) {
-        let (from, to) = (crossing.from as usize, crossing.to as usize);
+    pub(super) fn advance_in_transit(&mut self, mut message: InTransit) {
+        let (from, to) = (message.from as usize, message.to as usize);
         let up = *self.access[from].queues.line();
-        let Some((queued, left)) = crossing.sent else {
-            let left = self.access[from].queues.send(self.now, crossing.bytes);
-            self.access[from].uploaded += crossing.bytes as u64;
+        let Some((queued, left)) = message.sent else {
+            let left = self.access[from].queues.send(self.now, message.bytes);
+            self.access[from].uploaded += message.bytes as u64;
             let (down, wires) = (self.access[to].queues.line(), &mut self.wires);
-            let transit = up.transit(down, crossing.transit, crossing.bytes, || wires.share());
-            crossing.sent = Some((self.now, left));
+            let transit = up.transit(down, message.transit, message.bytes, || wires.share());
+            message.sent = Some((self.now, left));
             self.queue
-                .push(left + transit, Arrival::Crossing(Box::new(crossing)));
+                .push(left + transit, Arrival::InTransit(Box::new(message)));
             return;
         };
         if (queued..left).contains(&self.access[from].down) {
             if let Arrival::Request { call, .. }
             | Arrival::Response { call, .. }
-            | Arrival::Failure { call, .. } = crossing.arrival
+            | Arrival::Failure { call, .. } = message.arrival
             {
                 self.calls.close(call);
             }
             return;
         }
         let queues = &mut self.access[to].queues;
-        let received = queues.receive(self.now, crossing.bytes, up.up);
-        if let Arrival::Request { call, .. } = crossing.arrival
-            && crossing.bytes > FIRST_FLIGHT
+        let received = queues.receive(self.now, message.bytes, up.up);
+        if let Arrival::Request { call, .. } = message.arrival
+            && message.bytes > FIRST_FLIGHT
             && let Some(call) = self.calls.get(call)
         {
-            let back = crossing.transit + self.lines_between(crossing.from, crossing.to);
+            let back = message.transit + self.lines_between(message.from, message.to);
             let (node, epoch, id) = (call.by, call.epoch, call.id);
             self.queue
                 .push(received + back, Arrival::Acknowledged { node, epoch, id });
         }
-        self.queue.push(received, crossing.arrival);
+        self.queue.push(received, message.arrival);
     }
 
     /// Bytes that a node has sent over its access line; 0 where there are no lines.
@@ -117,12 +117,12 @@ impl World {
         let now = self.now;
         let access = self.access.get_mut(number as usize);
         access.map_or(now, |access| {
-            access.uploaded += HANDSHAKE as u64;
-            access.queues.send(now, HANDSHAKE)
+            access.uploaded += HANDSHAKE_BYTES as u64;
+            access.queues.send(now, HANDSHAKE_BYTES)
         })
     }
 
-    /// What two access lines add to one way.
+    /// The one-way delay that two access lines add.
     pub(super) fn lines_between(&self, one: u32, other: u32) -> Duration {
         let half = |number: u32| {
             let access = self.access.get(number as usize);
@@ -146,8 +146,8 @@ impl World {
         }
     }
 
-    /// The queues of a node that went down are empty.
-    pub(super) fn hang_up(&mut self, number: u32) {
+    /// Empties the queues of a node that has stopped.
+    pub(super) fn reset_access_line(&mut self, number: u32) {
         if let Some(access) = self.access.get_mut(number as usize) {
             *access = Access {
                 down: self.now,
@@ -176,7 +176,7 @@ mod tests {
         let mut world = World::new(1, links);
         world.grow(60, Site::Private, &Arc::new(Config::default()), Growth::default());
         world.run_for(Duration::from_secs(60));
-        let (node, now) = (world.anyone(), world.now().unix);
+        let (node, now) = (world.random_server(), world.now().unix);
         let expiry = now + Duration::from_secs(3600);
         let record = Record::immutable(&[7; 60_000], expiry, world.rules(), now).expect("it is short");
         let store = Command::Store {
@@ -185,11 +185,11 @@ mod tests {
             pin: false,
             enough: usize::MAX,
         };
-        let (outcome, effort) = world.ask(node, store);
+        let (outcome, query_stats) = world.ask(node, store);
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (effort.took.as_secs_f64(), holders.len())
+        (query_stats.took.as_secs_f64(), holders.len())
     }
 
     #[test]

@@ -6,7 +6,7 @@ use kad_core::{Address, AddressGroups};
 ///
 /// It takes only four bytes, because each table in a network of 100,000 nodes holds about 300 addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place(u32);
+pub struct SimAddress(u32);
 
 /// Bits of an address that number the node: sixteen million nodes.
 const NUMBER_BITS: u32 = 24;
@@ -16,17 +16,17 @@ const NUMBER_BITS: u32 = 24;
 pub enum Site {
     /// A private network, in which addresses have no groups and nothing is limited.
     Private,
-    /// Somewhere on the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
+    /// On the internet: a /24 of its own, in one of [`WIDE_GROUPS`] /16.
     Scattered,
     /// One of 200 shared subnets, each a /24; subnets with the same number divided by four share a /16.
     Shared(u8),
 }
 
-/// The /16 over which [`Site::Scattered`] nodes are spread. About as many are announced on the internet.
+/// The number of /16 prefixes of [`Site::Scattered`] nodes. About as many are announced on the internet.
 pub const WIDE_GROUPS: u32 = 40_000;
 
-impl Place {
-    /// The most nodes that a simulation can number.
+impl SimAddress {
+    /// The highest node number.
     pub const MAX_NUMBER: u32 = (1 << NUMBER_BITS) - 1;
 
     /// Creates the address of node `number` in the subnet `site`.
@@ -59,7 +59,7 @@ impl Place {
 }
 
 /// The number and, where it is not private, the subnet.
-impl std::fmt::Debug for Place {
+impl std::fmt::Debug for SimAddress {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0 >> NUMBER_BITS {
             0 => write!(f, "#{}", self.number()),
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Place {
     }
 }
 
-impl Address for Place {
+impl Address for SimAddress {
     fn groups(&self) -> Option<AddressGroups> {
         let number = self.0 & Self::MAX_NUMBER;
         match self.0 >> NUMBER_BITS {
