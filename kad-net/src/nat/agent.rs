@@ -280,7 +280,7 @@ impl Agent {
                 request,
                 answer,
             } => self.on_answer(now, peer, &request, answer, out),
-            Event::RelayGone { relay } => self.lose_reservation(now, relay, out),
+            Event::RelayGone { relay } => self.drop_reservation(now, relay, out),
             Event::Probed {
                 from,
                 nonce,
@@ -400,22 +400,22 @@ impl Agent {
         request: &ReachRequest,
         out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
-        let (peer, leg) = (from.peer, from.at);
+        let (peer, address) = (from.peer, from.at);
         // A peer with a reservation or session may have moved since its last request.
         if let Some(relay) = relay.as_deref_mut()
             && request.depends_on_address()
             && relay.knows(peer)
         {
-            Self::account(now, relay, relay::Event::Moved { peer, leg }, out);
+            Self::account(now, relay, relay::Event::Moved { peer, address }, out);
         }
         match (request, relay) {
             (ReachRequest::Hello, relay) => {
                 let is_server = self.role() == Role::Server;
                 Ok(ReachAnswer::Hello {
-                    observed: leg,
+                    observed: address,
                     is_server,
                     relays: relay.is_some_and(|relay| self.relays_for_others(relay)),
-                    also: is_server.then(|| self.address_in_other_family(leg)).flatten(),
+                    also: is_server.then(|| self.address_in_other_family(address)).flatten(),
                 })
             }
             (_, Some(relay)) => self.answer_as_relay(now, relay, from, request, out),
@@ -455,14 +455,14 @@ impl Agent {
         match *request {
             ReachRequest::Hello => self.on_hello(now, peer, answer, out),
             ReachRequest::Check { nonce, .. } => {
-                let passed_on = answer == Ok(ReachAnswer::Done);
-                self.check(now, reachability::Event::Answered { nonce, passed_on }, out);
+                let delegated = answer == Ok(ReachAnswer::Done);
+                self.check(now, reachability::Event::Answered { nonce, delegated }, out);
             }
             // A target that does not probe is asked again later whether it is a server.
             ReachRequest::DialBack { .. }
                 if delegated(&answer) == ReachAnswer::Refused(ReachRefusal::NoTarget) =>
             {
-                self.on_idle_target(now, peer, out);
+                self.on_target_failed(now, peer, out);
             }
             ReachRequest::Reserve => self.on_reserve_answer(now, peer, answer, out),
             ReachRequest::Keep => self.on_refresh_answer(now, peer, answer, out),

@@ -18,29 +18,29 @@ const MAX_CONTACTED: usize = 16_384;
 
 /// Length of a period. A host counts as contacted for one to two periods. NATs forget a UDP flow after two minutes on
 /// Linux, and after five if they follow RFC 4787 (REQ-5).
-const SPAN: Duration = Duration::from_secs(600);
+const PERIOD: Duration = Duration::from_secs(600);
 
 /// The hosts of the current and the last period.
 #[derive(Debug, Default)]
 pub struct Contacted {
-    began: Instant,
+    started_at: Instant,
     current: BTreeSet<IpAddr>,
     last: BTreeSet<IpAddr>,
     last_until: Instant,
     /// Until then, hosts may be missing.
-    blind_until: Instant,
+    overflow_until: Instant,
 }
 
 impl Contacted {
     /// Records a host that is about to be contacted or has proven its address.
     pub fn note(&mut self, now: Instant, ip: IpAddr) {
-        if now.since(self.began) >= SPAN {
+        if now.since(self.started_at) >= PERIOD {
             self.last = mem::take(&mut self.current);
-            self.last_until = self.began + SPAN * 2;
-            self.began = now;
+            self.last_until = self.started_at + PERIOD * 2;
+            self.started_at = now;
         }
         if self.current.len() >= MAX_CONTACTED && !self.current.contains(&host(ip)) {
-            self.blind_until = now + SPAN;
+            self.overflow_until = now + PERIOD;
             return;
         }
         self.current.insert(host(ip));
@@ -56,11 +56,11 @@ impl Contacted {
     /// Whether a NAT may admit this host because of earlier packets of this node.
     #[must_use]
     pub fn contains(&self, now: Instant, ip: IpAddr) -> bool {
-        now < self.blind_until || self.lists(now, &host(ip))
+        now < self.overflow_until || self.lists(now, &host(ip))
     }
 
     fn lists(&self, now: Instant, host: &IpAddr) -> bool {
-        now.since(self.began) < SPAN * 2 && self.current.contains(host)
+        now.since(self.started_at) < PERIOD * 2 && self.current.contains(host)
             || now < self.last_until && self.last.contains(host)
     }
 }
@@ -110,10 +110,10 @@ mod tests {
         for n in 0..=MAX_CONTACTED as u32 {
             contacted.note(at(1), ip(n));
         }
-        let stranger = ip(1 << 20);
+        let other = ip(1 << 20);
         assert!(contacted.contains(at(1), ip(MAX_CONTACTED as u32)));
-        assert!(contacted.contains(at(600), stranger));
-        assert!(!contacted.contains(at(601), stranger));
+        assert!(contacted.contains(at(600), other));
+        assert!(!contacted.contains(at(601), other));
         assert!(contacted.current.len() <= MAX_CONTACTED);
     }
 
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn another_address_of_the_same_host_is_no_stranger() {
+    fn another_address_of_the_same_host_counts_as_contacted() {
         let mut contacted = Contacted::default();
         contacted.note(at(1), "2001:db8::1".parse().unwrap());
         assert!(contacted.contains(at(2), "2001:db8::2".parse().unwrap()));

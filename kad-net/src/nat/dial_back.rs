@@ -19,7 +19,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Duration, Instant, NodeId};
 
 use super::keyed_rng::KeyedRng;
-use super::prefix::{Family, host, site};
+use super::prefix::{Family, host, subnet};
 use super::rate_limit::{RateLimiter, TargetLimiter};
 use crate::wire::Scope;
 use crate::wire::reach::ReachRefusal;
@@ -31,14 +31,14 @@ pub const PROBE_BYTES: usize = 1 + 16;
 const HEADER_BYTES: usize = 40 + 8;
 
 /// When the probes of one request are sent. If all three are lost, more would not help.
-const PROBES: [Duration; 3] = [
+const PROBE_DELAYS: [Duration; 3] = [
     Duration::ZERO,
     Duration::from_millis(300),
     Duration::from_millis(900),
 ];
 
 /// Least size of a request to a target, equal to the probes that it causes.
-pub const DIAL_BACK_BYTES: usize = PROBES.len() * (PROBE_BYTES + HEADER_BYTES);
+pub const DIAL_BACK_BYTES: usize = PROBE_DELAYS.len() * (PROBE_BYTES + HEADER_BYTES);
 
 /// Least size of a request to a helper, equal to the request that it causes.
 pub const CHECK_BYTES: usize = DIAL_BACK_BYTES;
@@ -56,10 +56,10 @@ const MAX_PER_MINUTE: usize = 60;
 const MAX_PER_HOST: usize = 12;
 
 /// Probes of one subnet per minute, through any helper: enough for two hosts.
-const MAX_PER_SITE: usize = 24;
+const MAX_PER_SUBNET: usize = 24;
 
 /// The window of all rate limits.
-const MINUTE: Duration = Duration::from_secs(60);
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Inputs of [`DialBack`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,7 +111,7 @@ struct Target {
 #[derive(Debug)]
 pub struct DialBack {
     scope: Scope,
-    draws: KeyedRng,
+    rng: KeyedRng,
     own_host: Option<IpAddr>,
     targets: Vec<Target>,
     checked: RateLimiter<NodeId>,
@@ -131,14 +131,14 @@ impl DialBack {
     pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
-            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 dial back"),
+            rng: KeyedRng::new(seed, "nautilus-kad 2026-11 dial back"),
             own_host: None,
             targets: Vec::new(),
-            checked: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
-            passed: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
-            asked: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
-            dialled: RateLimiter::new(MINUTE, MAX_PER_MINUTE),
-            probed: TargetLimiter::new(MINUTE, MAX_PER_HOST, MAX_PER_SITE, MAX_PER_MINUTE),
+            checked: RateLimiter::new(RATE_WINDOW, MAX_PER_MINUTE),
+            passed: RateLimiter::new(RATE_WINDOW, MAX_PER_MINUTE),
+            asked: RateLimiter::new(RATE_WINDOW, MAX_PER_MINUTE),
+            dialled: RateLimiter::new(RATE_WINDOW, MAX_PER_MINUTE),
+            probed: TargetLimiter::new(RATE_WINDOW, MAX_PER_HOST, MAX_PER_SUBNET, MAX_PER_MINUTE),
             due: VecDeque::new(),
         }
     }
@@ -208,14 +208,14 @@ impl DialBack {
     /// owner of many nodes in one subnet is not asked more often.
     fn choose_target(&mut self, now: Instant, client: NodeId, address: SocketAddr) -> Option<Target> {
         let scope = self.scope;
-        let at = |ip: IpAddr| site(ip, scope);
+        let at = |ip: IpAddr| subnet(ip, scope);
         let ends = [Some(address.ip()), self.own_host];
-        let is_end = |ip: IpAddr, place: &dyn Fn(IpAddr) -> IpAddr| {
+        let is_end = |ip: IpAddr, prefix: &dyn Fn(IpAddr) -> IpAddr| {
             let mut ends = ends.iter().flatten();
-            ends.any(|end| place(*end) == place(ip))
+            ends.any(|end| prefix(*end) == prefix(ip))
         };
-        let lately = |ip: IpAddr, place: &dyn Fn(IpAddr) -> IpAddr| {
-            let same = |known: &(SocketAddr, IpAddr)| known.0 == address && place(known.1) == place(ip);
+        let has_probed = |ip: IpAddr, prefix: &dyn Fn(IpAddr) -> IpAddr| {
+            let same = |known: &(SocketAddr, IpAddr)| known.0 == address && prefix(known.1) == prefix(ip);
             self.passed.recent(now, same)
         };
         let fits = |target: &&Target| {
@@ -228,8 +228,8 @@ impl DialBack {
             [
                 is_end(target.ip, &at),
                 !self.asked.has(now, &target.id, MAX_PER_PEER),
-                lately(target.ip, &host),
-                lately(target.ip, &at),
+                has_probed(target.ip, &host),
+                has_probed(target.ip, &at),
                 !target.dialled,
             ]
         };
@@ -237,12 +237,12 @@ impl DialBack {
         let mut best: Vec<(Target, [bool; 5])> = fitting.map(|target| (*target, reasons(target))).collect();
         let least = best.iter().map(|(_, reasons)| *reasons).min()?;
         best.retain(|(_, reasons)| *reasons == least);
-        let mut sites: Vec<IpAddr> = best.iter().map(|(target, _)| at(target.ip)).collect();
-        sites.sort_unstable();
-        sites.dedup();
-        let drawn = sites[self.draws.pick(sites.len())?];
-        best.retain(|(target, _)| at(target.ip) == drawn);
-        Some(best[self.draws.pick(best.len())?].0)
+        let mut subnets: Vec<IpAddr> = best.iter().map(|(target, _)| at(target.ip)).collect();
+        subnets.sort_unstable();
+        subnets.dedup();
+        let chosen = subnets[self.rng.pick(subnets.len())?];
+        best.retain(|(target, _)| at(target.ip) == chosen);
+        Some(best[self.rng.pick(best.len())?].0)
     }
 
     /// A helper asks this node to probe an address. The first probe is due at once.
@@ -269,7 +269,7 @@ impl DialBack {
             return Err(ReachRefusal::Busy);
         }
         self.dialled.take(now, helper);
-        self.due.extend(PROBES.map(|after| (now + after, probe)));
+        self.due.extend(PROBE_DELAYS.map(|after| (now + after, probe)));
         self.due.make_contiguous().sort_by_key(|(at, _)| *at);
         Ok(())
     }

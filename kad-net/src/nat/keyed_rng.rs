@@ -42,7 +42,7 @@ impl KeyedRng {
     }
 
     /// Adds up to an eighth at random, so that timers that start together do not fire together.
-    pub(super) fn lengthened(&mut self, duration: Duration) -> Duration {
+    pub(super) fn with_jitter(&mut self, duration: Duration) -> Duration {
         let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
         duration + Duration::from_micros(self.next_u64().checked_rem(eighth).unwrap_or(0))
     }
@@ -67,26 +67,26 @@ mod tests {
         assert_eq!(draw(1, "a"), draw(1, "a"));
         assert_ne!(draw(1, "a"), draw(1, "b"));
         assert_ne!(draw(1, "a"), draw(2, "a"));
-        let mut draws = KeyedRng::new(&[1; 32], "a");
-        assert_ne!(draws.nonce(), draws.nonce());
-        assert!(!format!("{draws:?}").contains("key"));
+        let mut rng = KeyedRng::new(&[1; 32], "a");
+        assert_ne!(rng.nonce(), rng.nonce());
+        assert!(!format!("{rng:?}").contains("key"));
     }
 
     #[test]
     fn a_pick_is_below_its_bound() {
-        let mut draws = KeyedRng::new(&[1; 32], "a");
-        assert_eq!(draws.pick(0), None);
-        let picked: std::collections::BTreeSet<_> = (0..200).filter_map(|_| draws.pick(7)).collect();
+        let mut rng = KeyedRng::new(&[1; 32], "a");
+        assert_eq!(rng.pick(0), None);
+        let picked: std::collections::BTreeSet<_> = (0..200).filter_map(|_| rng.pick(7)).collect();
         assert!(picked.into_iter().eq(0..7));
     }
 
     #[test]
     fn lengthening_adds_an_eighth_at_most() {
-        let mut draws = KeyedRng::new(&[1; 32], "a");
+        let mut rng = KeyedRng::new(&[1; 32], "a");
         for _ in 0..100 {
-            let long = draws.lengthened(Duration::from_secs(8));
+            let long = rng.with_jitter(Duration::from_secs(8));
             assert!(long >= Duration::from_secs(8) && long < Duration::from_secs(9));
         }
-        assert_eq!(draws.lengthened(Duration::ZERO), Duration::ZERO);
+        assert_eq!(rng.with_jitter(Duration::ZERO), Duration::ZERO);
     }
 }

@@ -108,9 +108,9 @@ pub struct Nat {
     /// Whether [`PORT`] is forwarded, by configuration or a port mapping protocol.
     forwarded: bool,
     flows: Flows,
-    uninvited: UnsolicitedSenders,
+    unsolicited: UnsolicitedSenders,
     /// Number of the external port given last, for endpoint-dependent mapping.
-    given: u16,
+    port_offset: u16,
 }
 
 impl Nat {
@@ -122,8 +122,8 @@ impl Nat {
             ip,
             forwarded: false,
             flows: Flows::new(),
-            uninvited: UnsolicitedSenders::new(),
-            given: 0,
+            unsolicited: UnsolicitedSenders::new(),
+            port_offset: 0,
         }
     }
 
@@ -132,7 +132,7 @@ impl Nat {
     #[must_use]
     pub const fn beside(kind: Kind, ip: Ipv4Addr, number: u16) -> Self {
         let mut nat = Self::new(kind, ip);
-        nat.given = number;
+        nat.port_offset = number;
         nat
     }
 
@@ -149,8 +149,8 @@ impl Nat {
     }
 
     /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these packets as well.
-    pub const fn forward(&mut self, whether: bool) {
-        self.forwarded = whether;
+    pub const fn forward(&mut self, is_forwarded: bool) {
+        self.forwarded = is_forwarded;
     }
 
     /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
@@ -171,8 +171,8 @@ impl Nat {
         let port = match self.flows.port(now, remote) {
             Some(port) => port,
             None => {
-                let occupied = self.uninvited.occupies(now, remote);
-                self.kind.mapping().choose(occupied, &mut self.given)
+                let occupied = self.unsolicited.occupies(now, remote);
+                self.kind.mapping().choose(occupied, &mut self.port_offset)
             }
         };
         self.flows.sent(now, remote, port);
@@ -189,7 +189,7 @@ impl Nat {
         } else if passes {
             self.flows.answered(now, from, port);
         } else if self.kind.leaks() {
-            self.uninvited.note(now, from, port);
+            self.unsolicited.note(now, from, port);
         }
         passes
     }

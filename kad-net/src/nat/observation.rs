@@ -27,10 +27,10 @@ const MAX_CANDIDATES: usize = 3;
 const QUORUM: usize = 3;
 
 /// Votes needed to classify a NAT.
-const ENOUGH: usize = 4;
+const VOTES_TO_CLASSIFY: usize = 4;
 
 /// Lifetime of a vote.
-const LIFETIME: Duration = Duration::from_secs(30 * 60);
+const VOTE_LIFETIME: Duration = Duration::from_secs(30 * 60);
 
 /// One IP family of one bound socket. A dual-stack socket has two, each with its own NAT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -127,7 +127,7 @@ impl Observations {
             Event::FamilyChanged(family) => self.forget(|place| place.family == family, out),
             Event::Timeout => {
                 for (&place, votes) in &mut self.places {
-                    votes.cast.retain(|vote| now.since(vote.at) < LIFETIME);
+                    votes.cast.retain(|vote| now.since(vote.at) < VOTE_LIFETIME);
                     votes.count(place, out);
                 }
                 self.places.retain(|_, votes| !votes.cast.is_empty());
@@ -138,7 +138,7 @@ impl Observations {
     /// When the next vote expires.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let oldest = |votes: &Votes| votes.cast.iter().map(|vote| vote.at + LIFETIME).min();
+        let oldest = |votes: &Votes| votes.cast.iter().map(|vote| vote.at + VOTE_LIFETIME).min();
         self.places.values().filter_map(oldest).min()
     }
 
@@ -187,7 +187,7 @@ impl Observations {
 
     fn forget(&mut self, is_void: impl Fn(&LocalSocket) -> bool, out: &mut Vec<Action>) {
         let gone = self.places.extract_if(.., |place, _| is_void(place));
-        let known = gone.filter(|(_, votes)| !votes.says_nothing());
+        let known = gone.filter(|(_, votes)| !votes.is_inconclusive());
         out.extend(known.map(|(place, _)| Action::Changed(place)));
     }
 
@@ -200,13 +200,13 @@ impl Observations {
         out: &mut Vec<Action>,
     ) {
         let family = Family::of(seen.ip());
-        let sensible = Family::of(observer) == family
+        let is_plausible = Family::of(observer) == family
             && seen.port() != 0
             && self.scope.admits_host(observer)
             && self.scope.admits_host(seen.ip());
         let place = LocalSocket { port, family };
         let has_room = self.places.contains_key(&place) || self.places.len() < MAX_PLACES;
-        if !(sensible && has_room) {
+        if !(is_plausible && has_room) {
             self.ignored += 1;
             return;
         }
@@ -214,7 +214,7 @@ impl Observations {
         let observer = address_group(observer);
         votes
             .cast
-            .retain(|vote| vote.observer != observer && now.since(vote.at) < LIFETIME);
+            .retain(|vote| vote.observer != observer && now.since(vote.at) < VOTE_LIFETIME);
         if votes.cast.len() >= MAX_VOTES {
             votes.cast.remove(0);
         }
@@ -228,7 +228,7 @@ impl Observations {
 }
 
 impl Votes {
-    fn says_nothing(&self) -> bool {
+    fn is_inconclusive(&self) -> bool {
         self.candidates.is_empty() && self.class == NatClass::Unknown
     }
 
@@ -246,10 +246,14 @@ impl Votes {
         ranked.sort_unstable_by(|a, b| b.cmp(a));
         let class = match ranked.first() {
             // One lying observer in four does not change the class.
-            Some(((most, ..), _)) if self.cast.len() >= ENOUGH && 4 * most >= 3 * self.cast.len() => {
+            Some(((most, ..), _))
+                if self.cast.len() >= VOTES_TO_CLASSIFY && 4 * most >= 3 * self.cast.len() =>
+            {
                 NatClass::EndpointIndependent
             }
-            Some(_) if self.cast.len() >= ENOUGH && self.ports_all_differ() => NatClass::EndpointDependent,
+            Some(_) if self.cast.len() >= VOTES_TO_CLASSIFY && self.ports_all_differ() => {
+                NatClass::EndpointDependent
+            }
             _ => NatClass::Unknown,
         };
         let agreed = ranked.into_iter().filter(|((votes, ..), _)| *votes >= QUORUM);

@@ -50,7 +50,7 @@ pub(crate) fn address_group(ip: IpAddr) -> IpAddr {
 }
 
 /// One subnet: an IPv4 /24 or an IPv6 /48. In [`Scope::Any`] each host is one, as private networks share a prefix.
-pub(crate) fn site(ip: IpAddr, scope: Scope) -> IpAddr {
+pub(crate) fn subnet(ip: IpAddr, scope: Scope) -> IpAddr {
     match scope {
         Scope::Global => masked(ip, 24, 48),
         Scope::Any => host(ip),
@@ -76,13 +76,16 @@ mod tests {
             address_group(ip("2001:db8:1:2000::"))
         );
         assert_eq!(
-            site(ip("8.8.8.8"), Scope::Global),
-            site(ip("8.8.8.9"), Scope::Global)
+            subnet(ip("8.8.8.8"), Scope::Global),
+            subnet(ip("8.8.8.9"), Scope::Global)
         );
-        assert_ne!(site(ip("8.8.8.8"), Scope::Any), site(ip("8.8.8.9"), Scope::Any));
+        assert_ne!(
+            subnet(ip("8.8.8.8"), Scope::Any),
+            subnet(ip("8.8.8.9"), Scope::Any)
+        );
         assert_eq!(
-            site(ip("2001:db8:1::"), Scope::Global),
-            site(ip("2001:db8:1:f::"), Scope::Global)
+            subnet(ip("2001:db8:1::"), Scope::Global),
+            subnet(ip("2001:db8:1:f::"), Scope::Global)
         );
         assert_eq!(Family::of(ip("::ffff:8.8.8.8")), Family::V4);
         assert_eq!(Family::of(ip("2001:db8::1")), Family::V6);

@@ -33,7 +33,7 @@ use super::candidates::MAX_TARGETS;
 use super::observation::NatClass;
 
 /// Punches that answer the first one received; the path is open in that direction.
-const ANSWERS: usize = 3;
+const REPLY_PUNCHES: usize = 3;
 
 /// Punches of one round at most: to four targets until one is received, then to one.
 pub const MAX_PUNCHES: usize = 128;
@@ -42,19 +42,19 @@ pub const MAX_PUNCHES: usize = 128;
 pub const MAX_ROUNDS: u32 = 3;
 
 /// Time between the last packet of a round and the next round. Linux forgets an unanswered UDP flow after 30 s.
-const SILENCE: Duration = Duration::from_secs(35);
+const ROUND_GAP: Duration = Duration::from_secs(35);
 
 /// How much earlier the side that does not ask may start again, as both sides stop at slightly different times.
-const TOLERANCE: Duration = Duration::from_secs(2);
+const GAP_TOLERANCE: Duration = Duration::from_secs(2);
 
 /// Pause after the last round.
-const PAUSE: Duration = Duration::from_secs(600);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// How long the asking side waits for the coordinator.
-const GO_WITHIN: Duration = Duration::from_secs(10);
+const GO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Retry interval while the coordinator is busy. Nothing was sent, so a full silence is not necessary.
-const BUSY: Duration = Duration::from_secs(5);
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Consecutive refusals after which another one counts as a failed round. A coordinator accepts each pair every 35 s
 /// unless it is overloaded.
@@ -121,11 +121,11 @@ pub struct Punch {
     setup: Setup,
     state: State,
     /// Failed rounds since the last connection or change of addresses.
-    missed: u32,
+    failed_rounds: u32,
     /// Consecutive refusals of the coordinator.
-    refused: u32,
+    refusals: u32,
     /// When the last packet of this attempt was sent.
-    sent: Option<Instant>,
+    last_sent: Option<Instant>,
     /// Open direct connections: the one dialled by this node, and the one dialled by the peer.
     ours: bool,
     theirs: bool,
@@ -145,13 +145,13 @@ impl Punch {
             return Err(PunchImpossible::NoTarget);
         }
         setup.targets.truncate(MAX_TARGETS);
-        let until = setup.asks.then(|| now + GO_WITHIN);
+        let until = setup.asks.then(|| now + GO_TIMEOUT);
         Ok(Self {
             setup,
             state: State::Waiting { until },
-            missed: 0,
-            refused: 0,
-            sent: None,
+            failed_rounds: 0,
+            refusals: 0,
+            last_sent: None,
             ours: false,
             theirs: false,
             untimely: 0,
@@ -163,10 +163,10 @@ impl Punch {
         match event {
             Event::Go { wait } => self.on_go(now, wait),
             Event::Busy => self.on_busy(now),
-            Event::Heard { from } => self.on_heard(now, from, out),
+            Event::Heard { from } => self.on_punch(now, from, out),
             Event::Arriving => {
                 if let State::Punching(round) = &mut self.state {
-                    round.arriving = true;
+                    round.is_peer_dialling = true;
                 }
             }
             Event::Connected { by } => self.on_connected(by, out),
@@ -213,11 +213,11 @@ impl Punch {
         let ready = match self.state {
             State::Waiting { .. } => true,
             // The asking side leaves this state before it asks.
-            State::Silent { until } => !self.setup.asks && now + TOLERANCE >= until,
+            State::Silent { until } => !self.setup.asks && now + GAP_TOLERANCE >= until,
             State::Armed { .. } | State::Punching(_) | State::Direct => false,
         };
         if ready {
-            self.refused = 0;
+            self.refusals = 0;
             self.state = State::Armed {
                 at: now + wait.min(LONGEST_WAIT),
             };
@@ -229,14 +229,16 @@ impl Punch {
     /// Asks again soon. After too many refusals, the timeout of the request ends the round.
     fn on_busy(&mut self, now: Instant) {
         if let State::Waiting { until: Some(_) } = self.state
-            && self.refused < MAX_REFUSED
+            && self.refusals < MAX_REFUSED
         {
-            self.refused += 1;
-            self.state = State::Silent { until: now + BUSY };
+            self.refusals += 1;
+            self.state = State::Silent {
+                until: now + BUSY_RETRY_DELAY,
+            };
         }
     }
 
-    fn on_heard(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
+    fn on_punch(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         // The peer may choose the port, never the host.
         let may_be_peer = self.setup.targets.iter().any(|target| target.ip() == from.ip());
@@ -254,10 +256,10 @@ impl Punch {
             self.untimely += 1;
             return;
         }
-        if round.heard.is_none() {
-            round.heard = Some((from, now));
-            out.extend([Action::Punch { to: from }; ANSWERS]);
-            self.sent = Some(now);
+        if round.received.is_none() {
+            round.received = Some((from, now));
+            out.extend([Action::Punch { to: from }; REPLY_PUNCHES]);
+            self.last_sent = Some(now);
             if self.preferred() == Dialler::Us {
                 round.dialled = true;
                 out.push(Action::Dial { to: from });
@@ -287,7 +289,7 @@ impl Punch {
             *other = false;
             out.push(Action::Retire { by: other_by });
         }
-        self.missed = 0;
+        self.failed_rounds = 0;
         self.state = State::Direct;
     }
 
@@ -299,7 +301,7 @@ impl Punch {
         }
         if was_direct && !self.is_direct() {
             out.push(Action::FallBack);
-            self.fall_silent(now, SILENCE);
+            self.pause(now, ROUND_GAP);
         }
     }
 
@@ -309,25 +311,25 @@ impl Punch {
             return;
         }
         self.stop_dial(out);
-        self.missed = 0;
+        self.failed_rounds = 0;
         // Routers of the previous network do not matter any more.
-        self.sent = None;
-        self.fall_silent(now, SILENCE);
+        self.last_sent = None;
+        self.pause(now, ROUND_GAP);
     }
 
     fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
         match self.state {
-            State::Waiting { until: Some(until) } if until <= now => self.miss(now, out),
+            State::Waiting { until: Some(until) } if until <= now => self.fail_round(now, out),
             State::Armed { at } if at <= now => {
                 self.state = State::Punching(Round::new(now));
                 self.on_timeout(now, out);
             }
-            State::Punching(round) if round.ends() <= now => self.miss(now, out),
-            State::Punching(round) => self.go_on(now, round, out),
+            State::Punching(round) if round.ends() <= now => self.fail_round(now, out),
+            State::Punching(round) => self.continue_round(now, round, out),
             State::Silent { until } if until <= now && self.setup.asks => {
                 out.push(Action::Ask);
                 self.state = State::Waiting {
-                    until: Some(now + GO_WITHIN),
+                    until: Some(now + GO_TIMEOUT),
                 };
             }
             State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct => {}
@@ -335,17 +337,17 @@ impl Punch {
     }
 
     /// Sends due punches, and dials when it is time.
-    fn go_on(&mut self, now: Instant, mut round: Round, out: &mut Vec<Action>) {
+    fn continue_round(&mut self, now: Instant, mut round: Round, out: &mut Vec<Action>) {
         if round.is_due(now) {
-            let heard = round.heard.map(|(from, _)| from);
-            let targets = heard
+            let received = round.received.map(|(from, _)| from);
+            let targets = received
                 .as_ref()
                 .map_or(&self.setup.targets[..], std::slice::from_ref);
             out.extend(targets.iter().map(|&to| Action::Punch { to }));
-            self.sent = Some(now);
+            self.last_sent = Some(now);
             round.skip_to(now);
         }
-        if let (Some(at), Some((to, _))) = (round.dials_at(), round.heard)
+        if let (Some(at), Some((to, _))) = (round.dials_at(), round.received)
             && at <= now
         {
             round.dialled = true;
@@ -354,18 +356,18 @@ impl Punch {
         self.state = State::Punching(round);
     }
 
-    fn miss(&mut self, now: Instant, out: &mut Vec<Action>) {
+    fn fail_round(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.stop_dial(out);
         out.push(Action::Missed);
-        self.missed += 1;
-        self.refused = 0;
+        self.failed_rounds += 1;
+        self.refusals = 0;
         // A stopped handshake may have sent packets until now.
-        self.sent = Some(now);
-        if self.missed >= MAX_ROUNDS {
-            self.missed = 0;
-            self.fall_silent(now, PAUSE);
+        self.last_sent = Some(now);
+        if self.failed_rounds >= MAX_ROUNDS {
+            self.failed_rounds = 0;
+            self.pause(now, FAILURE_BACKOFF);
         } else {
-            self.fall_silent(now, SILENCE);
+            self.pause(now, ROUND_GAP);
         }
     }
 
@@ -376,8 +378,10 @@ impl Punch {
     }
 
     /// No packets until `pause` after the last one.
-    fn fall_silent(&mut self, now: Instant, pause: Duration) {
-        let until = self.sent.map_or(now, |sent| (sent + pause).max(now));
+    fn pause(&mut self, now: Instant, pause: Duration) {
+        let until = self
+            .last_sent
+            .map_or(now, |last_sent| (last_sent + pause).max(now));
         self.state = State::Silent { until };
     }
 }

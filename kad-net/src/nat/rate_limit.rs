@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use kad_core::{Duration, Instant};
 
 use super::candidates::is_local;
-use super::prefix::{host, site};
+use super::prefix::{host, subnet};
 use crate::wire::Scope;
 
 /// Counts the grants within a sliding window exactly. It never holds more entries than the total limit, so a peer
@@ -14,22 +14,22 @@ use crate::wire::Scope;
 #[derive(Debug)]
 pub(crate) struct RateLimiter<K> {
     window: Duration,
-    in_all: usize,
+    total_limit: usize,
     granted: VecDeque<(Instant, K)>,
 }
 
 impl<K: PartialEq> RateLimiter<K> {
-    pub(crate) const fn new(window: Duration, in_all: usize) -> Self {
+    pub(crate) const fn new(window: Duration, total_limit: usize) -> Self {
         Self {
             window,
-            in_all,
+            total_limit,
             granted: VecDeque::new(),
         }
     }
 
     /// Whether `key`, which has a limit of `each`, may have one more grant.
     pub(crate) fn has(&self, now: Instant, key: &K, each: usize) -> bool {
-        self.grants(now).count() < self.in_all && self.grants(now).filter(|of| *of == key).count() < each
+        self.grants(now).count() < self.total_limit && self.grants(now).filter(|of| *of == key).count() < each
     }
 
     /// Whether a key that matches `is_like` had a grant within the window.
@@ -51,7 +51,7 @@ impl<K: PartialEq> RateLimiter<K> {
         while self
             .granted
             .front()
-            .is_some_and(|(at, _)| now.since(*at) >= self.window || self.granted.len() >= self.in_all)
+            .is_some_and(|(at, _)| now.since(*at) >= self.window || self.granted.len() >= self.total_limit)
         {
             self.granted.pop_front();
         }
@@ -63,33 +63,39 @@ impl<K: PartialEq> RateLimiter<K> {
 #[derive(Debug)]
 pub(crate) struct TargetLimiter {
     hosts: RateLimiter<IpAddr>,
-    sites: RateLimiter<IpAddr>,
+    subnets: RateLimiter<IpAddr>,
     per_host: usize,
-    per_site: usize,
+    per_subnet: usize,
 }
 
 impl TargetLimiter {
-    pub(crate) const fn new(window: Duration, per_host: usize, per_site: usize, in_all: usize) -> Self {
+    pub(crate) const fn new(
+        window: Duration,
+        per_host: usize,
+        per_subnet: usize,
+        total_limit: usize,
+    ) -> Self {
         Self {
-            hosts: RateLimiter::new(window, in_all),
-            sites: RateLimiter::new(window, in_all),
+            hosts: RateLimiter::new(window, total_limit),
+            subnets: RateLimiter::new(window, total_limit),
             per_host,
-            per_site,
+            per_subnet,
         }
     }
 
     /// Whether one more packet or dial may go to this host; if so, it counts. In [`Scope::Global`] all private
     /// addresses are one subnet: the network of this node.
     pub(crate) fn take(&mut self, now: Instant, to: IpAddr, scope: Scope) -> bool {
-        let site = match scope == Scope::Global && is_local(to) {
+        let subnet = match scope == Scope::Global && is_local(to) {
             true => Ipv4Addr::UNSPECIFIED.into(),
-            false => site(to, scope),
+            false => subnet(to, scope),
         };
         let host = host(to);
-        let granted = self.hosts.has(now, &host, self.per_host) && self.sites.has(now, &site, self.per_site);
+        let granted =
+            self.hosts.has(now, &host, self.per_host) && self.subnets.has(now, &subnet, self.per_subnet);
         if granted {
             self.hosts.take(now, host);
-            self.sites.take(now, site);
+            self.subnets.take(now, subnet);
         }
         granted
     }

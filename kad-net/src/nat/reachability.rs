@@ -42,34 +42,34 @@ const MAX_CHECKED: usize = 6;
 const MAX_HELPERS: usize = 16;
 
 /// Checks that one helper is asked for in a minute: two less than it grants, so that it need not refuse.
-const ASKED_OF_EACH: usize = 10;
+const CHECKS_PER_HELPER: usize = 10;
 
 /// Checks per minute through all helpers.
-const ASKED_OF_ALL: usize = 60;
+const CHECKS_PER_WINDOW: usize = 60;
 
 /// The window of both limits.
-const MINUTE: Duration = Duration::from_secs(60);
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Backoff of a helper that did not answer, or refused twice in a row.
-const REST: Duration = Duration::from_secs(60);
+const HELPER_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Backoff after a first refusal: the target may have refused, and the helper chooses another one next time.
-const SHORT_REST: Duration = Duration::from_secs(2);
+const SHORT_BACKOFF: Duration = Duration::from_secs(2);
 
 /// Retry interval while no helper is available.
-const WAIT_FOR_HELPERS: Duration = Duration::from_secs(10);
+const NO_HELPER_DELAY: Duration = Duration::from_secs(10);
 
 /// Timeout of a helper's answer, which needs some round trips and perhaps a dial to the target.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout of the probe: the last one is sent 900 ms after the first, and both paths may be slow.
-const PROBE_WITHIN: Duration = Duration::from_secs(4);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 struct Helper {
     id: NodeId,
     ip: IpAddr,
-    rests_until: Instant,
+    backoff_until: Instant,
     /// Whether its last answer was a refusal.
     refused: bool,
 }
@@ -79,15 +79,15 @@ struct Helper {
 pub struct Reachability {
     config: ReachabilityConfig,
     scope: Scope,
-    draws: KeyedRng,
+    rng: KeyedRng,
     helpers: Vec<Helper>,
     addresses: Vec<AddressCheck>,
     asked: RateLimiter<NodeId>,
     role: Role,
     /// Reachable without proof: the first node of a network, or a node outside of the internet.
-    presumed: bool,
+    assumed_reachable: bool,
     /// Whether an unsolicited connection came from the internet.
-    called_from_internet: bool,
+    has_public_inbound: bool,
     void: u64,
 }
 
@@ -96,23 +96,23 @@ impl Reachability {
     /// `alone`, or if addresses are [not global](Scope::Any) and [`presume`](ReachabilityConfig::presume) is set.
     #[must_use]
     pub fn new(config: ReachabilityConfig, scope: Scope, alone: bool, seed: &[u8; 32]) -> Self {
-        let presumed = alone || scope == Scope::Any && config.presume;
+        let assumed_reachable = alone || scope == Scope::Any && config.presume;
         let role = match config.role {
             RoleChoice::Client => Role::Client,
             RoleChoice::Server => Role::Server,
-            RoleChoice::Auto if presumed => Role::Server,
+            RoleChoice::Auto if assumed_reachable => Role::Server,
             RoleChoice::Auto => Role::Client,
         };
         Self {
             config,
             scope,
-            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 reachability"),
+            rng: KeyedRng::new(seed, "nautilus-kad 2026-11 reachability"),
             helpers: Vec::new(),
             addresses: Vec::new(),
-            asked: RateLimiter::new(MINUTE, ASKED_OF_ALL),
+            asked: RateLimiter::new(RATE_WINDOW, CHECKS_PER_WINDOW),
             role,
-            presumed,
-            called_from_internet: false,
+            assumed_reachable,
+            has_public_inbound: false,
             void: 0,
         }
     }
@@ -124,7 +124,7 @@ impl Reachability {
             Event::Addresses(addresses) => self.on_addresses(now, &addresses),
             Event::HelperKnown { helper, ip } => self.on_helper(now, helper, ip),
             Event::HelperGone { helper } => self.helpers.retain(|known| known.id != helper),
-            Event::Answered { nonce, passed_on } => self.on_answer(now, nonce, passed_on),
+            Event::Answered { nonce, delegated } => self.on_answer(now, nonce, delegated),
             Event::Probed {
                 from,
                 nonce,
@@ -132,14 +132,14 @@ impl Reachability {
             } => self.on_probe(now, from, nonce, is_unsolicited, out),
             Event::Called { from, is_unsolicited } => self.on_call(now, from, is_unsolicited, out),
             Event::Dialled { to } => self.on_dialled(to, out),
-            Event::Alone => self.presumed = true,
+            Event::Alone => self.assumed_reachable = true,
             Event::FamilyChanged(family) => {
                 self.forget(|address| Family::of(address.ip()) == family, out);
             }
             Event::NetworkChanged => {
                 self.forget(|_| true, out);
                 // A first node stays alone in the new network, or is connected to peers that can test it.
-                self.presumed &= self.needs_no_proof();
+                self.assumed_reachable &= self.needs_no_proof();
             }
             Event::Timeout => self.on_timeout(now, out),
         }
@@ -150,14 +150,14 @@ impl Reachability {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let hold = self.config.hold;
-        let waits = self.role == Role::Client && self.config.role == RoleChoice::Auto;
-        let held = |proving: &AddressCheck| {
-            proving
+        let awaits_helper = self.role == Role::Client && self.config.role == RoleChoice::Auto;
+        let held = |candidate: &AddressCheck| {
+            candidate
                 .reachable_since()
-                .filter(|_| waits)
+                .filter(|_| awaits_helper)
                 .map(|since| since + hold)
         };
-        let due = |proving: &AddressCheck| held(proving).into_iter().chain([proving.due()]).min();
+        let due = |candidate: &AddressCheck| held(candidate).into_iter().chain([candidate.due()]).min();
         self.addresses.iter().filter_map(due).min()
     }
 
@@ -175,8 +175,8 @@ impl Reachability {
 
     /// Addresses proven to accept unsolicited packets.
     pub fn reachable(&self) -> impl Iterator<Item = SocketAddr> {
-        let proven = self.addresses.iter().filter(|proving| proving.is_reachable());
-        proven.map(|proving| proving.address)
+        let proven = self.addresses.iter().filter(|candidate| candidate.is_reachable());
+        proven.map(|candidate| candidate.address)
     }
 
     /// Probes and connections that did not count because they came from contacted hosts.
@@ -188,23 +188,28 @@ impl Reachability {
     /// Whether any address is proven reachable or unreachable.
     #[must_use]
     pub fn is_decided(&self) -> bool {
-        let decided = |proving: &AddressCheck| proving.is_reachable() || proving.is_unreachable();
+        let decided = |candidate: &AddressCheck| candidate.is_reachable() || candidate.is_unreachable();
         self.addresses.iter().any(decided)
     }
 
     /// What a joining node can expect while no address is proven: the best value of all addresses.
     #[must_use]
     pub fn probe_progress(&self, now: Instant) -> ProbeProgress {
-        let prospects = self.addresses.iter().map(|proving| proving.probe_progress(now));
+        let prospects = self
+            .addresses
+            .iter()
+            .map(|candidate| candidate.probe_progress(now));
         prospects.max().unwrap_or_default()
     }
 
     fn forget(&mut self, is_void: impl Fn(SocketAddr) -> bool, out: &mut Vec<Action>) {
-        let gone = self.addresses.extract_if(.., |proving| is_void(proving.address));
+        let gone = self
+            .addresses
+            .extract_if(.., |candidate| is_void(candidate.address));
         out.extend(
             gone.filter(AddressCheck::is_reachable)
-                .map(|proving| Action::Proven {
-                    address: proving.address,
+                .map(|candidate| Action::Proven {
+                    address: candidate.address,
                     reachable: false,
                 }),
         );
@@ -216,10 +221,13 @@ impl Reachability {
 
     fn on_addresses(&mut self, now: Instant, addresses: &[SocketAddr]) {
         self.addresses
-            .retain(|proving| proving.is_reachable() || addresses.contains(&proving.address));
+            .retain(|candidate| candidate.is_reachable() || addresses.contains(&candidate.address));
         for &address in addresses {
             let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-            let known = self.addresses.iter().any(|proving| proving.address == address);
+            let known = self
+                .addresses
+                .iter()
+                .any(|candidate| candidate.address == address);
             if !known && self.addresses.len() < MAX_CHECKED && self.scope.admits(address) {
                 self.addresses.push(AddressCheck::new(address, now));
             }
@@ -234,33 +242,37 @@ impl Reachability {
             self.helpers.push(Helper {
                 id: helper,
                 ip,
-                rests_until: Instant::ZERO,
+                backoff_until: Instant::ZERO,
                 refused: false,
             });
             let family = Family::of(ip);
             let addresses = self.addresses.iter_mut();
-            for proving in addresses.filter(|proving| Family::of(proving.address.ip()) == family) {
-                proving.stop_waiting(now);
+            for candidate in addresses.filter(|candidate| Family::of(candidate.address.ip()) == family) {
+                candidate.stop_waiting(now);
             }
         }
     }
 
-    fn on_answer(&mut self, now: Instant, nonce: [u8; 16], passed_on: bool) {
-        let Some(proving) = self.addresses.iter_mut().find(|proving| proving.awaits(nonce)) else {
+    fn on_answer(&mut self, now: Instant, nonce: [u8; 16], delegated: bool) {
+        let Some(candidate) = self
+            .addresses
+            .iter_mut()
+            .find(|candidate| candidate.awaits(nonce))
+        else {
             return;
         };
-        let helper = match passed_on {
-            true => proving.await_probe(now + PROBE_WITHIN),
-            false => proving.give_up(now, &mut self.draws),
+        let helper = match delegated {
+            true => candidate.await_probe(now + PROBE_TIMEOUT),
+            false => candidate.give_up(now, &mut self.rng),
         };
         let mut helpers = self.helpers.iter_mut();
         if let Some(known) = helpers.find(|known| Some(known.id) == helper) {
-            match (passed_on, known.refused) {
+            match (delegated, known.refused) {
                 (true, _) => {}
-                (false, true) => known.rests_until = now + REST,
-                (false, false) => known.rests_until = now + SHORT_REST,
+                (false, true) => known.backoff_until = now + HELPER_BACKOFF,
+                (false, false) => known.backoff_until = now + SHORT_BACKOFF,
             }
-            known.refused = !passed_on;
+            known.refused = !delegated;
         }
     }
 
@@ -273,24 +285,28 @@ impl Reachability {
         out: &mut Vec<Action>,
     ) {
         let grouping = self.grouping(Family::of(from.ip()));
-        let Some(proving) = self.addresses.iter_mut().find(|proving| proving.awaits(nonce)) else {
+        let Some(candidate) = self
+            .addresses
+            .iter_mut()
+            .find(|candidate| candidate.awaits(nonce))
+        else {
             return;
         };
-        let helper = proving.helper_at().map(|helper| grouping.of(helper));
+        let helper = candidate.helper_at().map(|helper| grouping.of(helper));
         // A target in the same group as the helper proves no more than the helper itself.
         if !is_unsolicited || helper == Some(grouping.of(from.ip())) {
             self.void += 1;
-            proving.void(now, &mut self.draws);
+            candidate.void(now, &mut self.rng);
             return;
         }
-        let change = proving.proven(now, from.ip(), grouping, &mut self.draws);
-        report(proving.address, change, out);
+        let change = candidate.proven(now, from.ip(), grouping, &mut self.rng);
+        report(candidate.address, change, out);
     }
 
     /// Handles an unsolicited connection. With several addresses of this family, the one that it used is unknown.
     fn on_call(&mut self, now: Instant, from: SocketAddr, is_unsolicited: bool, out: &mut Vec<Action>) {
         let family = Family::of(from.ip());
-        self.called_from_internet |= is_unsolicited && Scope::Global.admits_host(from.ip());
+        self.has_public_inbound |= is_unsolicited && Scope::Global.admits_host(from.ip());
         if !is_unsolicited || !self.scope.admits_host(from.ip()) {
             self.void += 1;
             return;
@@ -299,10 +315,10 @@ impl Reachability {
         let mut of_family = self
             .addresses
             .iter_mut()
-            .filter(|proving| Family::of(proving.address.ip()) == family);
-        if let (Some(proving), None) = (of_family.next(), of_family.next()) {
-            let change = proving.called(now, from.ip(), grouping, &mut self.draws);
-            report(proving.address, change, out);
+            .filter(|candidate| Family::of(candidate.address.ip()) == family);
+        if let (Some(candidate), None) = (of_family.next(), of_family.next()) {
+            let change = candidate.called(now, from.ip(), grouping, &mut self.rng);
+            report(candidate.address, change, out);
         }
     }
 
@@ -312,17 +328,17 @@ impl Reachability {
             return;
         }
         self.scope = Scope::Global;
-        let private = |proving: &mut AddressCheck| !Scope::Global.admits(proving.address);
+        let private = |candidate: &mut AddressCheck| !Scope::Global.admits(candidate.address);
         let gone = self
             .addresses
             .extract_if(.., private)
             .filter(AddressCheck::is_reachable);
-        out.extend(gone.map(|proving| Action::Proven {
-            address: proving.address,
+        out.extend(gone.map(|candidate| Action::Proven {
+            address: candidate.address,
             reachable: false,
         }));
         self.helpers.retain(|helper| Scope::Global.admits_host(helper.ip));
-        self.presumed &= self.called_from_internet;
+        self.assumed_reachable &= self.has_public_inbound;
     }
 
     fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
@@ -332,7 +348,7 @@ impl Reachability {
             }
             if self.addresses[index].is_checking() {
                 let grouping = self.grouping(Family::of(self.addresses[index].address.ip()));
-                let (change, silent) = self.addresses[index].silence(now, grouping, &mut self.draws);
+                let (change, silent) = self.addresses[index].silence(now, grouping, &mut self.rng);
                 report(self.addresses[index].address, change, out);
                 if let Some(helper) = silent {
                     self.rest(now, helper);
@@ -341,13 +357,13 @@ impl Reachability {
             }
             let Some(helper) = self.choose_helper(now, index) else {
                 let rested = self.rested(now, index);
-                self.addresses[index].wait(now, rested.unwrap_or(now + WAIT_FOR_HELPERS));
+                self.addresses[index].wait(now, rested.unwrap_or(now + NO_HELPER_DELAY));
                 continue;
             };
             let (id, ip) = (self.helpers[helper].id, self.helpers[helper].ip);
             self.asked.take(now, id);
-            let nonce = self.draws.nonce();
-            self.addresses[index].check(nonce, id, ip, now + ANSWER_WITHIN);
+            let nonce = self.rng.nonce();
+            self.addresses[index].check(nonce, id, ip, now + ANSWER_TIMEOUT);
             out.push(Action::Check {
                 helper: id,
                 address: self.addresses[index].address,
@@ -365,20 +381,20 @@ impl Reachability {
     /// Chooses a helper with the least influence on this address so far, and another one after a probe without
     /// result.
     fn choose_helper(&mut self, now: Instant, index: usize) -> Option<usize> {
-        let proving = &self.addresses[index];
-        let family = Family::of(proving.address.ip());
+        let candidate = &self.addresses[index];
+        let family = Family::of(candidate.address.ip());
         let grouping = self.grouping(family);
-        let asked = |helper: &Helper| proving.results_through(helper.ip, grouping);
+        let asked = |helper: &Helper| candidate.results_through(helper.ip, grouping);
         let mut free: Vec<_> = (0..self.helpers.len())
             .filter(|&index| {
                 let helper = &self.helpers[index];
                 Family::of(helper.ip) == family
-                    && helper.rests_until <= now
-                    && proving.can_gain_from(helper.ip, grouping)
-                    && self.asked.has(now, &helper.id, ASKED_OF_EACH)
+                    && helper.backoff_until <= now
+                    && candidate.can_gain_from(helper.ip, grouping)
+                    && self.asked.has(now, &helper.id, CHECKS_PER_HELPER)
             })
             .collect();
-        if let Some(avoid) = proving.avoids()
+        if let Some(avoid) = candidate.avoids()
             && free.iter().any(|&index| self.helpers[index].id != avoid)
         {
             free.retain(|&index| self.helpers[index].id != avoid);
@@ -388,26 +404,26 @@ impl Reachability {
             .into_iter()
             .filter(|&index| asked(&self.helpers[index]) == least)
             .collect();
-        Some(best[self.draws.pick(best.len())?])
+        Some(best[self.rng.pick(best.len())?])
     }
 
     /// When a helper that can improve the proof leaves its backoff, if that is soon.
     fn rested(&self, now: Instant, index: usize) -> Option<Instant> {
-        let proving = &self.addresses[index];
-        let family = Family::of(proving.address.ip());
+        let candidate = &self.addresses[index];
+        let family = Family::of(candidate.address.ip());
         let grouping = self.grouping(family);
         let useful = self.helpers.iter().filter(|helper| {
             Family::of(helper.ip) == family
-                && proving.can_gain_from(helper.ip, grouping)
-                && self.asked.has(now, &helper.id, ASKED_OF_EACH)
+                && candidate.can_gain_from(helper.ip, grouping)
+                && self.asked.has(now, &helper.id, CHECKS_PER_HELPER)
         });
-        let rested = useful.map(|helper| helper.rests_until);
-        rested.min().filter(|until| *until <= now + SHORT_REST)
+        let rested = useful.map(|helper| helper.backoff_until);
+        rested.min().filter(|until| *until <= now + SHORT_BACKOFF)
     }
 
     fn rest(&mut self, now: Instant, helper: NodeId) {
         if let Some(known) = self.helpers.iter_mut().find(|known| known.id == helper) {
-            known.rests_until = now + REST;
+            known.backoff_until = now + HELPER_BACKOFF;
         }
     }
 
@@ -421,9 +437,9 @@ impl Reachability {
             .filter_map(AddressCheck::reachable_since)
             .min();
         // A presumption holds until it is disproved.
-        self.presumed &= since.is_none() && !self.addresses.iter().any(AddressCheck::is_unreachable);
+        self.assumed_reachable &= since.is_none() && !self.addresses.iter().any(AddressCheck::is_unreachable);
         let role = match since {
-            _ if self.presumed => Role::Server,
+            _ if self.assumed_reachable => Role::Server,
             Some(since) if now.since(since) >= self.config.hold => Role::Server,
             // A server stays one while any address is reachable.
             Some(_) => self.role,

@@ -1,7 +1,7 @@
 //! Relays for other nodes: which datagrams are forwarded, and within which limits (Circuit Relay v2).
 //!
 //! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *sessions* to it. A
-//! session has two ends (`legs`), the addresses of two authenticated connections. Datagrams between them are forwarded
+//! session has two ends (`addresses`), the addresses of two authenticated connections. Datagrams between them are forwarded
 //! one to one and unread.
 //!
 //! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its session
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, first_to_leave, has_share};
 
 pub use self::config::RelayConfig;
-pub use self::events::{Action, End, Event, Reason, Refusal, Verdict};
+pub use self::events::{Action, CloseReason, DropReason, Event, Refusal, Verdict};
 use super::keyed_rng::KeyedRng;
 use super::rate_limit::RateLimiter;
 
@@ -44,7 +44,7 @@ const MAX_OPENED_BY_PEER: usize = 20;
 const MAX_OPENED_TO_PEER: usize = 60;
 
 /// The window of these limits.
-const MINUTE: Duration = Duration::from_secs(60);
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Identifies a session on the wire. Random, so that others cannot guess it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,7 +70,7 @@ pub struct RelayStats {
 
 #[derive(Debug)]
 struct Reservation {
-    leg: SocketAddr,
+    address: SocketAddr,
     until: Instant,
 }
 
@@ -78,12 +78,12 @@ struct Reservation {
 struct Session {
     /// The peer that opened it, and the one with the reservation.
     peers: [NodeId; 2],
-    legs: [SocketAddr; 2],
+    addresses: [SocketAddr; 2],
     until: Instant,
     last_used: Instant,
     /// Bytes from each of them.
     used: [u64; 2],
-    spent: bool,
+    is_exhausted: bool,
     bucket: TokenBucket,
 }
 
@@ -91,7 +91,7 @@ struct Session {
 #[derive(Debug)]
 pub struct Relay {
     config: RelayConfig,
-    draws: KeyedRng,
+    rng: KeyedRng,
     reservations: BTreeMap<NodeId, Reservation>,
     sessions: BTreeMap<SessionId, Session>,
     /// The peers of recent sessions, and the host that opened each.
@@ -106,10 +106,10 @@ impl Relay {
     pub fn new(config: RelayConfig, seed: &[u8; 32]) -> Self {
         Self {
             bucket: per_second(config.rate),
-            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
+            rng: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
             reservations: BTreeMap::new(),
             sessions: BTreeMap::new(),
-            opened: RateLimiter::new(MINUTE, MAX_OPENED),
+            opened: RateLimiter::new(RATE_WINDOW, MAX_OPENED),
             stats: RelayStats::default(),
             config,
         }
@@ -120,27 +120,34 @@ impl Relay {
         // Expired reservations and sessions end first, however late the timer is.
         self.expire(now, out);
         match event {
-            Event::Reserve { peer, leg, relayed } => self.on_reserve(now, peer, leg, relayed, out),
+            Event::Reserve {
+                peer,
+                address,
+                relayed,
+            } => self.on_reserve(now, peer, address, relayed, out),
             // Sessions continue without the reservation, as they may carry connections without a better path.
             Event::Release { peer } => drop(self.reservations.remove(&peer)),
             Event::Gone { peer } => {
                 self.reservations.remove(&peer);
                 self.end(
-                    |_, session| session.peers.contains(&peer).then_some(End::Gone),
+                    |_, session| session.peers.contains(&peer).then_some(CloseReason::Gone),
                     out,
                 );
             }
             Event::Open {
                 peer,
-                leg,
+                address,
                 relayed,
                 to,
-            } => self.on_open(now, [peer, to], leg, relayed, out),
+            } => self.on_open(now, [peer, to], address, relayed, out),
             Event::Close { session, peer } => {
-                let ends = |id, it: &Session| id == session && it.peers.contains(&peer);
-                self.end(|id, session| ends(id, session).then_some(End::Closed), out);
+                let expires_at = |id, it: &Session| id == session && it.peers.contains(&peer);
+                self.end(
+                    |id, session| expires_at(id, session).then_some(CloseReason::Closed),
+                    out,
+                );
             }
-            Event::Moved { peer, leg } => self.on_move(peer, leg, out),
+            Event::Moved { peer, address } => self.on_move(peer, address, out),
             Event::Timeout => {}
         }
     }
@@ -164,8 +171,10 @@ impl Relay {
     /// When the next reservation or session expires.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let places = self.reservations.values().map(|reservation| reservation.until);
-        places.chain(self.sessions.values().map(Session::ends)).min()
+        let reservations = self.reservations.values().map(|reservation| reservation.until);
+        reservations
+            .chain(self.sessions.values().map(Session::expires_at))
+            .min()
     }
 
     /// Whether a peer has a reservation.
@@ -177,7 +186,9 @@ impl Relay {
     /// The address of a peer with a reservation.
     #[must_use]
     pub fn address_of(&self, peer: NodeId) -> Option<SocketAddr> {
-        self.reservations.get(&peer).map(|reservation| reservation.leg)
+        self.reservations
+            .get(&peer)
+            .map(|reservation| reservation.address)
     }
 
     /// The configuration.
@@ -218,55 +229,55 @@ impl Relay {
         id: SessionId,
         from: SocketAddr,
         bytes: usize,
-    ) -> Result<SocketAddr, Reason> {
-        let session = self.sessions.get_mut(&id).ok_or(Reason::NoSession)?;
+    ) -> Result<SocketAddr, DropReason> {
+        let session = self.sessions.get_mut(&id).ok_or(DropReason::NoSession)?;
         let side = session
-            .legs
+            .addresses
             .iter()
-            .position(|leg| *leg == from)
-            .ok_or(Reason::UnknownSender)?;
+            .position(|address| *address == from)
+            .ok_or(DropReason::UnknownSender)?;
         if bytes == 0 || bytes > MAX_DATAGRAM {
-            return Err(Reason::Size);
+            return Err(DropReason::Size);
         }
         let size = bytes as u64;
-        if session.ends() <= now {
-            return Err(Reason::Spent);
+        if session.expires_at() <= now {
+            return Err(DropReason::Exhausted);
         }
         if session.used[side].saturating_add(size) > self.config.session_bytes {
-            session.spent = true;
-            return Err(Reason::Spent);
+            session.is_exhausted = true;
+            return Err(DropReason::Exhausted);
         }
         if session.bucket.available(now) < size {
-            return Err(Reason::SessionRate);
+            return Err(DropReason::SessionRate);
         }
         if self.bucket.available(now) < size {
-            return Err(Reason::Rate);
+            return Err(DropReason::Rate);
         }
         session.bucket.take(now, size);
         self.bucket.take(now, size);
         session.used[side] += size;
         session.last_used = now;
-        Ok(session.legs[1 - side])
+        Ok(session.addresses[1 - side])
     }
 
     fn on_reserve(
         &mut self,
         now: Instant,
         peer: NodeId,
-        leg: SocketAddr,
+        address: SocketAddr,
         relayed: bool,
         out: &mut Vec<Action>,
     ) {
-        let leg = canonical(leg);
+        let address = canonical(address);
         if relayed {
             return self.refuse(peer, Refusal::Relayed, out);
         }
         // It may have another connection than before.
-        self.on_move(peer, leg, out);
+        self.on_move(peer, address, out);
         let others = self.reservations.iter().filter(|(id, _)| **id != peer);
         if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
-            let held = others.map(|(id, held)| (*id, Source::of_host(held.leg.ip()), held.until));
-            let Some(leaver) = leaver(held, leg) else {
+            let held = others.map(|(id, held)| (*id, Source::of_host(held.address.ip()), held.until));
+            let Some(leaver) = leaver(held, address) else {
                 return self.refuse(peer, Refusal::Full, out);
             };
             // It learns of it by its next refresh, and reserves elsewhere. Its sessions continue.
@@ -274,7 +285,7 @@ impl Relay {
         }
         let lifetime = self.config.reservation;
         let until = now + lifetime;
-        self.reservations.insert(peer, Reservation { leg, until });
+        self.reservations.insert(peer, Reservation { address, until });
         out.push(Action::Reserved { peer, lifetime });
     }
 
@@ -282,7 +293,7 @@ impl Relay {
         &mut self,
         now: Instant,
         peers: [NodeId; 2],
-        leg: SocketAddr,
+        address: SocketAddr,
         relayed: bool,
         out: &mut Vec<Action>,
     ) {
@@ -290,11 +301,11 @@ impl Relay {
         if relayed {
             return self.refuse(peer, Refusal::Relayed, out);
         }
-        self.on_move(peer, leg, out);
-        match self.may_open(now, peer, leg, to) {
+        self.on_move(peer, address, out);
+        match self.may_open(now, peer, address, to) {
             Ok((other, leaver)) => {
-                self.end(|id, _| (Some(id) == leaver).then_some(End::Displaced), out);
-                self.open(now, peers, [leg, other], out);
+                self.end(|id, _| (Some(id) == leaver).then_some(CloseReason::Evicted), out);
+                self.open(now, peers, [address, other], out);
             }
             Err(why) => self.refuse(peer, why, out),
         }
@@ -305,14 +316,14 @@ impl Relay {
         &self,
         now: Instant,
         peer: NodeId,
-        leg: SocketAddr,
+        address: SocketAddr,
         to: NodeId,
     ) -> Result<(SocketAddr, Option<SessionId>), Refusal> {
-        let other = self.reservations.get(&to).ok_or(Refusal::NoReservation)?.leg;
-        if peer == to || canonical(leg) == other {
+        let other = self.reservations.get(&to).ok_or(Refusal::NoReservation)?.address;
+        if peer == to || canonical(address) == other {
             return Err(Refusal::Same);
         }
-        let (recent, host) = (|| self.opened.grants(now), Source::of_host(leg.ip()));
+        let (recent, host) = (|| self.opened.grants(now), Source::of_host(address.ip()));
         let to_target = recent().filter(|(peers, _)| peers[1] == to);
         let granted = recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
             && has_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
@@ -335,30 +346,30 @@ impl Relay {
             .sessions
             .iter()
             .filter(|(_, held)| !is_target_full || held.peers[1] == to);
-        let held = held.map(|(id, held)| (*id, Source::of_host(held.legs[0].ip()), held.last_used));
-        leaver(held, leg)
+        let held = held.map(|(id, held)| (*id, Source::of_host(held.addresses[0].ip()), held.last_used));
+        leaver(held, address)
             .map(|leaver| (other, Some(leaver)))
             .ok_or(Refusal::Full)
     }
 
-    fn open(&mut self, now: Instant, peers: [NodeId; 2], legs: [SocketAddr; 2], out: &mut Vec<Action>) {
+    fn open(&mut self, now: Instant, peers: [NodeId; 2], addresses: [SocketAddr; 2], out: &mut Vec<Action>) {
         // An id in use is drawn about once in 2^56 times.
-        let mut id = SessionId(self.draws.next_u64());
+        let mut id = SessionId(self.rng.next_u64());
         while self.sessions.contains_key(&id) {
-            id = SessionId(self.draws.next_u64());
+            id = SessionId(self.rng.next_u64());
         }
         let session = Session {
             peers,
-            legs: legs.map(canonical),
+            addresses: addresses.map(canonical),
             until: now + self.config.session,
             last_used: now,
             used: [0; 2],
-            spent: false,
+            is_exhausted: false,
             bucket: per_second(self.config.session_rate),
         };
         self.sessions.insert(id, session);
         let [from, to] = peers;
-        self.opened.take(now, (peers, Source::of_host(legs[0].ip())));
+        self.opened.take(now, (peers, Source::of_host(addresses[0].ip())));
         out.push(Action::Opened {
             session: id,
             from,
@@ -366,36 +377,36 @@ impl Relay {
         });
     }
 
-    fn on_move(&mut self, peer: NodeId, leg: SocketAddr, out: &mut Vec<Action>) {
-        let leg = canonical(leg);
+    fn on_move(&mut self, peer: NodeId, address: SocketAddr, out: &mut Vec<Action>) {
+        let address = canonical(address);
         if let Some(reservation) = self.reservations.get_mut(&peer) {
-            reservation.leg = leg;
+            reservation.address = address;
         }
         for session in self.sessions.values_mut() {
-            for (end, own) in session.peers.iter().zip(&mut session.legs) {
+            for (end, own) in session.peers.iter().zip(&mut session.addresses) {
                 // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
-                if *end == peer && own.is_ipv4() == leg.is_ipv4() {
-                    *own = leg;
+                if *end == peer && own.is_ipv4() == address.is_ipv4() {
+                    *own = address;
                 }
             }
         }
         // With one address for both ends, the direction of a datagram is unknown.
         self.end(
-            |_, session| (session.legs[0] == session.legs[1]).then_some(End::Gone),
+            |_, session| (session.addresses[0] == session.addresses[1]).then_some(CloseReason::Gone),
             out,
         );
     }
 
     fn expire(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.reservations.retain(|_, reservation| now < reservation.until);
-        let over = |session: &Session| match session.spent {
-            true => Some(End::Bytes),
-            false => (session.until <= now).then_some(End::Time),
+        let over = |session: &Session| match session.is_exhausted {
+            true => Some(CloseReason::Bytes),
+            false => (session.until <= now).then_some(CloseReason::Time),
         };
         self.end(|_, session| over(session), out);
     }
 
-    fn end(&mut self, over: impl Fn(SessionId, &Session) -> Option<End>, out: &mut Vec<Action>) {
+    fn end(&mut self, over: impl Fn(SessionId, &Session) -> Option<CloseReason>, out: &mut Vec<Action>) {
         self.sessions.retain(|&id, session| {
             let end = over(id, session);
             out.extend(end.map(|why| Action::Closed {
@@ -415,8 +426,12 @@ impl Relay {
 
 impl Session {
     /// At once if its bytes are used up.
-    const fn ends(&self) -> Instant {
-        if self.spent { Instant::ZERO } else { self.until }
+    const fn expires_at(&self) -> Instant {
+        if self.is_exhausted {
+            Instant::ZERO
+        } else {
+            self.until
+        }
     }
 }
 
@@ -431,8 +446,8 @@ fn leaver<T: Clone>(
     first_to_leave(held.chain([newcomer])).flatten()
 }
 
-fn canonical(leg: SocketAddr) -> SocketAddr {
-    SocketAddr::new(leg.ip().to_canonical(), leg.port())
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 /// A limit in bytes per second, with a burst of one second.

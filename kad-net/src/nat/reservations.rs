@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Duration, Instant, NodeId};
 
 use super::keyed_rng::KeyedRng;
-use super::prefix::{Family, site};
+use super::prefix::{Family, subnet};
 use crate::wire::Scope;
 
 /// Reservations that a node holds, all listed in its peer record; two relays may fail at once.
@@ -21,26 +21,26 @@ pub const MAX_RESERVED: usize = 3;
 const MAX_RELAYS: usize = 32;
 
 /// Timeout of a reservation request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff after a relay refused or did not answer.
-const REST: Duration = Duration::from_secs(600);
+const RELAY_BACKOFF: Duration = Duration::from_secs(600);
 
 /// First backoff after a busy answer. The causes pass soon: a full request queue, rate limits per minute, or a
 /// pending check of this node's address, which takes 4 s.
-const BUSY: Duration = Duration::from_secs(10);
+const BUSY_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds [`REST`].
-const DOUBLED_AT_MOST: u32 = 6;
+/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds [`RELAY_BACKOFF`].
+const BACKOFF_DOUBLINGS: u32 = 6;
 
 /// Shortest lifetime that is assumed of a reservation, so that no relay can make this node renew constantly.
-const SHORTEST: Duration = Duration::from_secs(120);
+const SHORTEST_LIFETIME: Duration = Duration::from_secs(120);
 
 /// Longest lifetime that is assumed, so that a relay that lost the reservation is noticed.
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// At renewal, another relay replaces the current one if its round trip is shorter by this factor.
-const CLEARLY_NEARER: u32 = 2;
+const REPLACEMENT_RTT_FACTOR: u32 = 2;
 
 /// Inputs of [`Reservations`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,19 +106,19 @@ pub enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Idle {
-        rests_until: Instant,
+        backoff_until: Instant,
     },
-    Asked {
+    Requested {
         until: Instant,
     },
     Held {
-        renew: Instant,
-        ends: Instant,
+        renew_at: Instant,
+        expires_at: Instant,
     },
     /// Still valid while the renewal is in flight.
     Renewing {
         until: Instant,
-        ends: Instant,
+        expires_at: Instant,
     },
 }
 
@@ -137,7 +137,7 @@ struct Relay {
     id: NodeId,
     at: SocketAddr,
     also: Option<SocketAddr>,
-    site: IpAddr,
+    subnet: IpAddr,
     rtt: Duration,
     state: State,
     /// Consecutive busy answers.
@@ -148,7 +148,7 @@ struct Relay {
 #[derive(Debug)]
 pub struct Reservations {
     scope: Scope,
-    draws: KeyedRng,
+    rng: KeyedRng,
     needed: bool,
     relays: Vec<Relay>,
 }
@@ -159,7 +159,7 @@ impl Reservations {
     pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
-            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
+            rng: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
             needed: false,
             relays: Vec::new(),
         }
@@ -177,14 +177,14 @@ impl Reservations {
                 if let Some(known) = self.find(relay).filter(|known| !known.state.is_idle()) {
                     known.busy = 0;
                     known.state = State::Idle {
-                        rests_until: now + REST,
+                        backoff_until: now + RELAY_BACKOFF,
                     };
                 }
             }
             Event::NetworkChanged => {
                 for relay in self.relays.iter_mut().filter(|relay| relay.state.is_idle()) {
                     relay.busy = 0;
-                    relay.state = State::Idle { rests_until: now };
+                    relay.state = State::Idle { backoff_until: now };
                 }
             }
             Event::Timeout => self.on_timeout(now, out),
@@ -200,11 +200,13 @@ impl Reservations {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         // The end of a backoff matters only while reservations are missing.
-        let wants = self.needed && self.taken().count() < MAX_RESERVED;
+        let wants = self.needed && self.in_use().count() < MAX_RESERVED;
         let due = |relay: &Relay| match relay.state {
-            State::Idle { rests_until } => (wants && self.is_elsewhere(relay.site)).then_some(rests_until),
-            State::Asked { until } | State::Renewing { until, .. } => Some(until),
-            State::Held { renew, .. } => Some(renew),
+            State::Idle { backoff_until } => {
+                (wants && self.is_subnet_free(relay.subnet)).then_some(backoff_until)
+            }
+            State::Requested { until } | State::Renewing { until, .. } => Some(until),
+            State::Held { renew_at, .. } => Some(renew_at),
         };
         self.relays.iter().filter_map(due).min()
     }
@@ -226,29 +228,30 @@ impl Reservations {
     /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
     /// in backoff may have announced an address that is not its own.
     #[must_use]
-    pub fn lacks(&self, now: Instant, family: Family) -> bool {
-        let rests = |relay: &Relay| matches!(relay.state, State::Idle { rests_until } if rests_until > now);
-        let is_of_use = |relay: &Relay| Family::of(relay.site) == family && !rests(relay);
+    pub fn lacks_family(&self, now: Instant, family: Family) -> bool {
+        let rests =
+            |relay: &Relay| matches!(relay.state, State::Idle { backoff_until } if backoff_until > now);
+        let is_of_use = |relay: &Relay| Family::of(relay.subnet) == family && !rests(relay);
         self.needed && !self.relays.iter().any(is_of_use)
     }
 
     /// Whether too few relays are known to replace lost ones: fewer than twice [`MAX_RESERVED`].
     #[must_use]
-    pub fn is_short(&self) -> bool {
+    pub fn has_few_relays(&self) -> bool {
         self.needed && self.relays.len() < 2 * MAX_RESERVED
     }
 
     /// Relays with a valid or requested reservation.
-    fn taken(&self) -> impl Iterator<Item = &Relay> {
+    fn in_use(&self) -> impl Iterator<Item = &Relay> {
         self.relays.iter().filter(|relay| !relay.state.is_idle())
     }
 
-    fn is_elsewhere(&self, site: IpAddr) -> bool {
-        self.taken().all(|relay| relay.site != site)
+    fn is_subnet_free(&self, subnet: IpAddr) -> bool {
+        self.in_use().all(|relay| relay.subnet != subnet)
     }
 
     fn has_family(&self, family: Family) -> bool {
-        self.taken().any(|relay| Family::of(relay.site) == family)
+        self.in_use().any(|relay| Family::of(relay.subnet) == family)
     }
 
     fn find(&mut self, relay: NodeId) -> Option<&mut Relay> {
@@ -259,11 +262,11 @@ impl Reservations {
         if !self.scope.admits_host(at.ip()) {
             return;
         }
-        let site = site(at.ip(), self.scope);
+        let subnet = subnet(at.ip(), self.scope);
         if let Some(known) = self.find(id) {
             known.rtt = rtt;
             if known.state.is_idle() {
-                (known.at, known.also, known.site) = (at, also, site);
+                (known.at, known.also, known.subnet) = (at, also, subnet);
             }
             return;
         }
@@ -275,14 +278,14 @@ impl Reservations {
             }
         }
         let state = State::Idle {
-            rests_until: Instant::ZERO,
+            backoff_until: Instant::ZERO,
         };
         let busy = 0;
         self.relays.push(Relay {
             id,
             at,
             also,
-            site,
+            subnet,
             rtt,
             state,
             busy,
@@ -290,13 +293,13 @@ impl Reservations {
     }
 
     fn on_grant(&mut self, now: Instant, relay: NodeId, lifetime: Duration, out: &mut Vec<Action>) {
-        let lifetime = lifetime.clamp(SHORTEST, LONGEST);
+        let lifetime = lifetime.clamp(SHORTEST_LIFETIME, LONGEST_LIFETIME);
         // Jitter keeps reservations that began together from being renewed together.
-        let renew = now + self.draws.lengthened(lifetime / 2);
-        let ends = now + lifetime;
+        let renew_at = now + self.rng.with_jitter(lifetime / 2);
+        let expires_at = now + lifetime;
         match self.find(relay) {
             Some(known) if !known.state.is_idle() => {
-                (known.state, known.busy) = (State::Held { renew, ends }, 0);
+                (known.state, known.busy) = (State::Held { renew_at, expires_at }, 0);
             }
             // The answer came after its timeout, so the relay holds an unused reservation.
             Some(_) => out.push(Action::Release { relay }),
@@ -310,19 +313,19 @@ impl Reservations {
         };
         let busy = self.relays[index].busy;
         // Jitter keeps nodes that were refused together from retrying together.
-        let rests_until = now
+        let backoff_until = now
             + self
-                .draws
-                .lengthened((BUSY * (1 << busy.min(DOUBLED_AT_MOST))).min(REST));
+                .rng
+                .with_jitter((BUSY_BACKOFF * (1 << busy.min(BACKOFF_DOUBLINGS))).min(RELAY_BACKOFF));
         let known = &mut self.relays[index];
         known.state = match known.state {
             State::Idle { .. } => return,
-            State::Renewing { ends, .. } if rests_until < ends => State::Held {
-                renew: rests_until,
-                ends,
+            State::Renewing { expires_at, .. } if backoff_until < expires_at => State::Held {
+                renew_at: backoff_until,
+                expires_at,
             },
             // The reservation would expire before the next request.
-            State::Asked { .. } | State::Renewing { .. } => State::Idle { rests_until },
+            State::Requested { .. } | State::Renewing { .. } => State::Idle { backoff_until },
             // A late answer.
             held @ State::Held { .. } => held,
         };
@@ -334,24 +337,27 @@ impl Reservations {
             let relay = &self.relays[index];
             let id = relay.id;
             match relay.state {
-                State::Held { renew, ends } if renew <= now => {
+                State::Held { renew_at, expires_at } if renew_at <= now => {
                     if self.has_nearer(now, index) {
                         self.relays[index].state = State::Idle {
-                            rests_until: now + REST,
+                            backoff_until: now + RELAY_BACKOFF,
                         };
                         out.push(Action::Release { relay: id });
                     } else {
-                        let until = (now + ANSWER_WITHIN).min(ends);
-                        self.relays[index].state = State::Renewing { until, ends };
+                        let until = (now + ANSWER_TIMEOUT).min(expires_at);
+                        self.relays[index].state = State::Renewing { until, expires_at };
                         out.push(Action::Reserve { relay: id });
                     }
                 }
-                State::Asked { until } | State::Renewing { until, .. } if until <= now => {
+                State::Requested { until } | State::Renewing { until, .. } if until <= now => {
                     self.relays[index].state = State::Idle {
-                        rests_until: now + REST,
+                        backoff_until: now + RELAY_BACKOFF,
                     };
                 }
-                State::Idle { .. } | State::Asked { .. } | State::Held { .. } | State::Renewing { .. } => {}
+                State::Idle { .. }
+                | State::Requested { .. }
+                | State::Held { .. }
+                | State::Renewing { .. } => {}
             }
         }
     }
@@ -359,28 +365,29 @@ impl Reservations {
     /// Whether another relay that could replace this one is clearly nearer.
     fn has_nearer(&self, now: Instant, index: usize) -> bool {
         let this = &self.relays[index];
-        let elsewhere = |site| {
-            self.taken()
-                .all(|relay| relay.site != site || relay.id == this.id)
+        let elsewhere = |subnet| {
+            self.in_use()
+                .all(|relay| relay.subnet != subnet || relay.id == this.id)
         };
         self.relays.iter().any(|relay| {
-            let free = matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-            free && elsewhere(relay.site) && relay.rtt * CLEARLY_NEARER < this.rtt
+            let free = matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
+            free && elsewhere(relay.subnet) && relay.rtt * REPLACEMENT_RTT_FACTOR < this.rtt
         })
     }
 
     /// Gives up the farthest reservation if all are in one IP family and a relay of the other one is available.
     fn release_for_other_family(&mut self, now: Instant, out: &mut Vec<Action>) {
         let held = self.relays.iter().filter(|relay| relay.state.is_held()).count();
-        let lacks = |relay: &Relay| !self.has_family(Family::of(relay.site));
-        let free = |relay: &Relay| matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-        if held < MAX_RESERVED || !self.relays.iter().any(|relay| lacks(relay) && free(relay)) {
+        let lacks_family = |relay: &Relay| !self.has_family(Family::of(relay.subnet));
+        let free =
+            |relay: &Relay| matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
+        if held < MAX_RESERVED || !self.relays.iter().any(|relay| lacks_family(relay) && free(relay)) {
             return;
         }
         let reserved = self.relays.iter_mut().filter(|relay| relay.state.is_held());
         if let Some(farthest) = reserved.max_by_key(|relay| (relay.rtt, relay.id)) {
             farthest.state = State::Idle {
-                rests_until: now + REST,
+                backoff_until: now + RELAY_BACKOFF,
             };
             out.push(Action::Release { relay: farthest.id });
         }
@@ -389,23 +396,24 @@ impl Reservations {
     /// Requests missing reservations from the nearest available relays, each in another subnet.
     fn reserve(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.release_for_other_family(now, out);
-        while self.taken().count() < MAX_RESERVED {
+        while self.in_use().count() < MAX_RESERVED {
             let free = (0..self.relays.len()).filter(|&index| {
                 let relay = &self.relays[index];
-                let rested = matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-                rested && self.is_elsewhere(relay.site)
+                let is_available =
+                    matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
+                is_available && self.is_subnet_free(relay.subnet)
             });
             // An IP family without a reservation comes first.
             let nearest = free.min_by_key(|&index| {
                 let relay = &self.relays[index];
-                (self.has_family(Family::of(relay.site)), relay.rtt, relay.id)
+                (self.has_family(Family::of(relay.subnet)), relay.rtt, relay.id)
             });
             let Some(nearest) = nearest else {
                 return;
             };
             let relay = &mut self.relays[nearest];
-            relay.state = State::Asked {
-                until: now + ANSWER_WITHIN,
+            relay.state = State::Requested {
+                until: now + ANSWER_TIMEOUT,
             };
             out.push(Action::Reserve { relay: relay.id });
         }
@@ -414,7 +422,7 @@ impl Reservations {
     fn release_all(&mut self, out: &mut Vec<Action>) {
         for relay in self.relays.iter_mut().filter(|relay| !relay.state.is_idle()) {
             relay.state = State::Idle {
-                rests_until: Instant::ZERO,
+                backoff_until: Instant::ZERO,
             };
             out.push(Action::Release { relay: relay.id });
         }

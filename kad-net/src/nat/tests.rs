@@ -88,8 +88,8 @@ impl World {
                 let machine = self.servers.get_mut(&helper).expect("only servers are asked");
                 let target = machine.check(self.now, id(100), source.ip(), address, CHECK_BYTES);
                 let target = target.expect("the helper knows targets").to_bytes()[0];
-                let passed_on = true;
-                self.feed(reachability::Event::Answered { nonce, passed_on });
+                let delegated = true;
+                self.feed(reachability::Event::Answered { nonce, delegated });
                 let machine = self.servers.get_mut(&target).expect("targets are servers");
                 let probe = Probe { to: address, nonce };
                 let accepted = machine.dial_back(self.now, id(helper), probe, DIAL_BACK_BYTES);

@@ -24,7 +24,7 @@ use crate::nat::reservations::MAX_RESERVED;
 const MARKER: &[u8; 8] = b"kad-card";
 
 /// The node is in server mode and may enter routing tables.
-const FLAG_SERVES: u8 = 1;
+const FLAG_SERVER: u8 = 1;
 
 /// The peer record of a node.
 ///
@@ -70,7 +70,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
         let mut part = BodyWriter::part();
         part.value(MARKER)?;
         part.value(&VERSION)?;
-        part.value(&(u8::from(self.is_server) * FLAG_SERVES))?;
+        part.value(&(u8::from(self.is_server) * FLAG_SERVER))?;
         write_candidates(&mut part, self.class, &self.candidates)?;
         let relays = &self.relays[..self.relays.len().min(MAX_RESERVED)];
         part.count(relays.len())?;
@@ -107,7 +107,7 @@ impl<A: EncodeAddress> PeerRecord<A> {
             candidates,
             class,
             relays,
-            is_server: flags & FLAG_SERVES != 0,
+            is_server: flags & FLAG_SERVER != 0,
         })
     }
 

@@ -25,16 +25,16 @@ use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 const MAX_ASKED: usize = 64;
 
 /// Sufficient observations and servers of one address family: twice what the state machines need.
-const ENOUGH: usize = 8;
+const WANTED_PEERS: usize = 8;
 
 /// Peers that are asked at once, which is once per second.
-const ASKED_AT_ONCE: usize = 3;
+const HELLOS_PER_TICK: usize = 3;
 
 /// How long an answer counts as recent.
-const FRESH: Duration = Duration::from_secs(600);
+const ANSWER_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Pause before a silent peer is asked again, as its answer may have been lost.
-const AGAIN: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// A peer that was asked.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct AskedPeer {
     /// When it may be asked again.
     pub(super) ask_at: Instant,
     /// When its connection needs traffic to stay open.
-    pub(super) wake_at: Instant,
+    pub(super) keep_alive_at: Instant,
     pub(super) is_server: bool,
 }
 
@@ -62,7 +62,7 @@ impl Agent {
     }
 
     pub(super) fn lacks_servers(&self) -> bool {
-        self.servers() < ENOUGH
+        self.servers() < WANTED_PEERS
     }
 
     /// Removes peers whose connection has ended, and asks some others if necessary.
@@ -73,7 +73,7 @@ impl Agent {
             .asked
             .extract_if(.., |peer, asked| !ids.contains(&(*peer, asked.connection.id)));
         for (peer, _) in ended.collect::<Vec<_>>() {
-            self.lose_server(now, peer, out);
+            self.remove_server(now, peer, out);
         }
         if self.asks() {
             self.ask_peers(now, open, out);
@@ -90,26 +90,28 @@ impl Agent {
         for connection in open {
             let family = Family::of(connection.at.ip());
             let other = family.other();
-            let is_of_use = match connection.dialled {
+            let is_useful = match connection.dialled {
                 true => {
                     // It may claim an address in the other family.
                     let is_unknown = passes_on.contains(&other) && !connection.in_both_families;
                     is_unknown || lacks_relay.contains(&Some(other)) || needs(family)
                 }
-                false => self.role() == Role::Server && self.dialled_servers(family) < ENOUGH,
+                false => self.role() == Role::Server && self.dialled_servers(family) < WANTED_PEERS,
             };
-            if is_of_use && !self.was_asked(now, connection) {
-                let has_voted = self.observations.has_vote_of(now, connection.at.ip(), FRESH);
+            if is_useful && !self.was_asked(now, connection) {
+                let has_voted = self
+                    .observations
+                    .has_vote_of(now, connection.at.ip(), ANSWER_LIFETIME);
                 chosen.push((!connection.dialled, has_voted, *connection));
             }
         }
         // Dialled peers first, then those of address groups without an observation.
         chosen.sort_by_key(|(inbound, has_voted, _)| (*inbound, *has_voted));
-        for (.., connection) in chosen.into_iter().take(ASKED_AT_ONCE) {
+        for (.., connection) in chosen.into_iter().take(HELLOS_PER_TICK) {
             if connection.dialled
-                && let Some(gone) = self.make_room(&connection.peer)
+                && let Some(gone) = self.evict_for(&connection.peer)
             {
-                self.lose_server(now, gone, out);
+                self.remove_server(now, gone, out);
             }
             self.ask_peer(now, connection, out);
         }
@@ -117,9 +119,9 @@ impl Agent {
 
     /// Whether observations, servers or relays of this address family are missing.
     fn needs(&self, now: Instant, family: Family) -> bool {
-        self.reservations.is_short()
-            || self.observations.votes_within(now, family, FRESH) < ENOUGH
-            || self.dialled_servers(family) < ENOUGH
+        self.reservations.has_few_relays()
+            || self.observations.votes_within(now, family, ANSWER_LIFETIME) < WANTED_PEERS
+            || self.dialled_servers(family) < WANTED_PEERS
     }
 
     fn dialled_servers(&self, family: Family) -> usize {
@@ -140,7 +142,7 @@ impl Agent {
 
     /// Whether a relay for this address family is missing. Relays of the other family may claim an address in this one.
     fn lacks_relay(&self, now: Instant, family: Family) -> bool {
-        self.reservations.lacks(now, family) && self.has_route(family)
+        self.reservations.lacks_family(now, family) && self.has_route(family)
     }
 
     /// Whether this connection was asked recently.
@@ -151,7 +153,7 @@ impl Agent {
 
     /// Makes room for a dialled peer by removing an inbound one, if possible one that is no server. Returns the removed
     /// peer.
-    fn make_room(&mut self, newcomer: &NodeId) -> Option<NodeId> {
+    fn evict_for(&mut self, newcomer: &NodeId) -> Option<NodeId> {
         if self.asked.len() < MAX_ASKED || self.asked.contains_key(newcomer) {
             return None;
         }
@@ -170,8 +172,8 @@ impl Agent {
         }
         let asked = AskedPeer {
             connection,
-            ask_at: now + FRESH,
-            wake_at: now + self.config.idle_timeout / 4 * 3,
+            ask_at: now + ANSWER_LIFETIME,
+            keep_alive_at: now + self.config.idle_timeout / 4 * 3,
             is_server: known.is_some_and(|known| known.is_server),
         };
         self.asked.insert(peer, asked);
@@ -200,12 +202,12 @@ impl Agent {
         else {
             // The request may have been lost.
             if answer == Err(NoAnswer::Silent) {
-                asked.ask_at = now + AGAIN;
+                asked.ask_at = now + RETRY_DELAY;
             }
             // A busy peer keeps its state.
             if answer != Err(NoAnswer::Refused(ReachRefusal::Busy)) {
                 asked.is_server = false;
-                self.lose_server(now, peer, out);
+                self.remove_server(now, peer, out);
             }
             return;
         };
@@ -225,7 +227,7 @@ impl Agent {
             };
             self.dial_back(now, target, out);
         } else {
-            self.lose_server(now, peer, out);
+            self.remove_server(now, peer, out);
         }
         // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
         if dialled || is_server {
@@ -278,15 +280,15 @@ impl Agent {
     }
 
     /// A target did not probe. It is asked again later whether it is a server.
-    pub(super) fn on_idle_target(&mut self, now: Instant, target: NodeId, out: &mut Vec<Action>) {
+    pub(super) fn on_target_failed(&mut self, now: Instant, target: NodeId, out: &mut Vec<Action>) {
         if let Some(asked) = self.asked.get_mut(&target) {
-            (asked.ask_at, asked.is_server) = (now + AGAIN, false);
+            (asked.ask_at, asked.is_server) = (now + RETRY_DELAY, false);
         }
-        self.lose_server(now, target, out);
+        self.remove_server(now, target, out);
     }
 
     /// The peer is no server any more, or disconnected.
-    fn lose_server(&mut self, now: Instant, peer: NodeId, out: &mut Vec<Action>) {
+    fn remove_server(&mut self, now: Instant, peer: NodeId, out: &mut Vec<Action>) {
         self.check(now, reachability::Event::HelperGone { helper: peer }, out);
         self.dial_back(now, dial_back::Event::TargetGone { target: peer }, out);
     }
@@ -305,7 +307,7 @@ impl Agent {
         }
         let servers = self.asked.values().filter(|asked| asked.is_server);
         let mapping = self.needs_mapping().then_some(self.mapping_until);
-        servers.map(|server| server.wake_at).chain(mapping).min()
+        servers.map(|server| server.keep_alive_at).chain(mapping).min()
     }
 
     /// Sends HELLO to servers whose connections would time out soon, and to one of them if the NAT mapping needs it.
@@ -314,7 +316,7 @@ impl Agent {
             return;
         }
         let servers = self.asked.values().filter(|asked| asked.is_server);
-        let due = servers.clone().filter(|server| server.wake_at <= now);
+        let due = servers.clone().filter(|server| server.keep_alive_at <= now);
         let mut due: Vec<Connection> = due.map(|server| server.connection).collect();
         if self.needs_mapping() && self.mapping_until <= now {
             let mut dialled = servers.filter(|server| server.connection.dialled);
@@ -345,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_list_has_room_for_dialled_peers_only_and_loses_inbound_ones() {
+    fn a_full_list_evicts_inbound_peers_for_dialled_ones() {
         let id = |n: u64| NodeId::from_limbs([n, 0, 0, 0]);
         let asked = |n: u64, dialled, is_server| AskedPeer {
             connection: Connection {
@@ -353,7 +355,7 @@ mod tests {
                 ..connection(n)
             },
             ask_at: Instant::ZERO,
-            wake_at: Instant::ZERO,
+            keep_alive_at: Instant::ZERO,
             is_server,
         };
         let mut agent = agent();
@@ -361,14 +363,14 @@ mod tests {
             agent.asked.insert(id(n), asked(n, true, false));
         }
         agent.asked.insert(id(100), asked(100, false, true));
-        assert_eq!(agent.make_room(&id(200)), None, "there is room");
+        assert_eq!(agent.evict_for(&id(200)), None, "there is room");
         agent.asked.insert(id(101), asked(101, false, false));
-        assert_eq!(agent.make_room(&id(100)), None, "it is there already");
-        assert_eq!(agent.make_room(&id(200)), Some(id(101)), "it does not serve");
+        assert_eq!(agent.evict_for(&id(100)), None, "it is there already");
+        assert_eq!(agent.evict_for(&id(200)), Some(id(101)), "it does not serve");
         agent.asked.insert(id(200), asked(200, true, false));
-        assert_eq!(agent.make_room(&id(201)), Some(id(100)));
+        assert_eq!(agent.evict_for(&id(201)), Some(id(100)));
         agent.asked.insert(id(201), asked(201, true, false));
-        assert_eq!(agent.make_room(&id(202)), None, "all were dialled");
+        assert_eq!(agent.evict_for(&id(202)), None, "all were dialled");
         assert_eq!(agent.asked.len(), MAX_ASKED);
     }
 }

@@ -23,14 +23,18 @@ impl Agent {
         request: &ReachRequest,
         out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
-        let (peer, leg, relayed) = (from.peer, from.at, from.is_relayed);
+        let (peer, address, relayed) = (from.peer, from.at, from.is_relayed);
         let is_server = self.relays_for_others(relay);
         match *request {
             ReachRequest::Reserve if is_server => {
-                let reserve = relay::Event::Reserve { peer, leg, relayed };
+                let reserve = relay::Event::Reserve {
+                    peer,
+                    address,
+                    relayed,
+                };
                 match Self::account(now, relay, reserve, out) {
                     Some(relay::Action::Reserved { lifetime, .. }) => {
-                        self.note_client(relay, from);
+                        self.record_client(relay, from);
                         let limits = SessionLimits::of(relay.config());
                         Ok(ReachAnswer::Reserved { lifetime, limits })
                     }
@@ -38,13 +42,13 @@ impl Agent {
                 }
             }
             ReachRequest::Keep if is_server && relay.has_reservation(peer) => {
-                self.note_client(relay, from);
-                Ok(ReachAnswer::Kept { observed: leg })
+                self.record_client(relay, from);
+                Ok(ReachAnswer::Kept { observed: address })
             }
             ReachRequest::Open { to } if is_server => {
                 let open = relay::Event::Open {
                     peer,
-                    leg,
+                    address,
                     relayed,
                     to,
                 };
@@ -52,13 +56,13 @@ impl Agent {
                     Some(relay::Action::Opened { session, .. }) => session,
                     other => return Err(refusal(other)),
                 };
-                self.note_client(relay, from);
+                self.record_client(relay, from);
                 let other = relay.address_of(to).ok_or(ReachRefusal::NoReservation)?;
                 let limits = SessionLimits::of(relay.config());
                 let request = ReachRequest::Incoming {
                     session,
                     from: peer,
-                    from_host: leg.ip(),
+                    from_host: address.ip(),
                     seen: other,
                     limits,
                 };
@@ -66,7 +70,7 @@ impl Agent {
                 Ok(ReachAnswer::Opened {
                     session,
                     peer_host: other.ip(),
-                    seen: leg,
+                    seen: address,
                     limits,
                 })
             }
@@ -123,7 +127,7 @@ impl Agent {
     }
 
     /// Remembers the round-trip time of a peer with a reservation or session here.
-    fn note_client(&mut self, relay: &Relay, from: &Connection) {
+    fn record_client(&mut self, relay: &Relay, from: &Connection) {
         self.clients.retain(|peer, _| relay.knows(*peer));
         self.clients.insert(from.peer, from.rtt);
     }

@@ -116,21 +116,21 @@ impl Agent {
                 (refresh.missed, refresh.at) = (0, now + self.config.refresh);
             }
             // The relay does not know the reservation any more.
-            Err(NoAnswer::Refused(_)) => self.lose_reservation(now, relay, out),
+            Err(NoAnswer::Refused(_)) => self.drop_reservation(now, relay, out),
             Ok(_) | Err(NoAnswer::Silent) => {
                 refresh.missed += 1;
                 // Repeated at once, as a single packet may have been lost.
                 refresh.at = now;
                 if refresh.missed >= MAX_MISSED {
                     out.push(Action::Discard { relay });
-                    self.lose_reservation(now, relay, out);
+                    self.drop_reservation(now, relay, out);
                 }
             }
         }
     }
 
     /// The reservation is lost. The relay is used again after its next HELLO.
-    pub(super) fn lose_reservation(&mut self, now: Instant, relay: NodeId, out: &mut Vec<Action>) {
+    pub(super) fn drop_reservation(&mut self, now: Instant, relay: NodeId, out: &mut Vec<Action>) {
         tracing::debug!(%relay, "the reservation at this relay is lost");
         self.reserve(now, reservations::Event::RelayGone { relay }, out);
     }

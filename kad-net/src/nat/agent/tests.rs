@@ -38,7 +38,7 @@ impl Node {
         out
     }
 
-    fn look(&mut self) -> Vec<Action> {
+    fn report_connections(&mut self) -> Vec<Action> {
         let (open, routes) = (self.open.clone(), vec![Family::V4]);
         self.feed(Event::Connections { open, routes })
     }
@@ -87,7 +87,7 @@ impl Node {
         };
         for _ in 0..5 {
             node.now = node.now + Duration::from_secs(1);
-            let actions = node.look();
+            let actions = node.report_connections();
             node.serve(actions);
         }
         assert_eq!(node.agent.relays().count(), 3);
@@ -135,7 +135,7 @@ fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refresh
 fn a_server_whose_connection_has_ended_is_forgotten() {
     let mut node = Node::settled();
     node.open.truncate(5);
-    node.look();
+    node.report_connections();
     assert_eq!(node.agent.servers(), 5);
 }
 

@@ -100,7 +100,7 @@ fn an_address_is_probed_from_alternating_subnets() {
     let mut elsewhere = 0;
     for seed in 0..40 {
         let mut helper = helper(&names);
-        helper.draws = KeyedRng::new(&[seed; 32], "test");
+        helper.rng = KeyedRng::new(&[seed; 32], "test");
         let mut asked = Vec::new();
         for _ in 0..3 {
             asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
@@ -132,7 +132,7 @@ fn dialled_targets_are_preferred_over_callers() {
 }
 
 #[test]
-fn requests_are_spread_within_the_limits_of_targets() {
+fn requests_are_distributed_within_the_limits_of_targets() {
     let mut helper = helper(&["7.7.7.7", "6.6.6.6", "5.5.5.5", "4.4.4.4", "3.3.3.3"]);
     let mut counts = std::collections::BTreeMap::new();
     for n in 0..MAX_PER_MINUTE as u64 {
@@ -246,7 +246,7 @@ fn colluding_helpers_cannot_flood_a_host_or_subnet() {
         let to = ([8, 8, 8, n as u8], 4000).into();
         probes += usize::from(dial_back(&mut target, at(n), n, to).is_ok());
     }
-    assert_eq!(probes, MAX_PER_SITE);
+    assert_eq!(probes, MAX_PER_SUBNET);
 }
 
 proptest! {
@@ -256,7 +256,7 @@ proptest! {
         asks in prop::collection::vec((0u64..3000, 0u64..6, 0u8..6, any::<bool>(), 150usize..300), 0..300),
     ) {
         let mut machine = helper(&["7.7.7.7", "6.6.6.6"]);
-        let (mut millis, mut came, mut went) = (0, 0, 0);
+        let (mut millis, mut received, mut sent) = (0, 0, 0);
         for (wait, peer, last, as_helper, bytes) in asks {
             millis += wait;
             let mut out = Vec::new();
@@ -265,17 +265,17 @@ proptest! {
             }
             let host = [8, 8, 8, last];
             let address = SocketAddr::from((host, 4001));
-            came += bytes;
-            went += out.len() * (PROBE_BYTES + HEADER_BYTES);
+            received += bytes;
+            sent += out.len() * (PROBE_BYTES + HEADER_BYTES);
             if as_helper {
                 let target = machine.check(at(millis), id(peer), host.into(), address, bytes);
-                went += target.map_or(0, |_| DIAL_BACK_BYTES);
+                sent += target.map_or(0, |_| DIAL_BACK_BYTES);
             } else {
                 let probe = Probe { to: address, nonce: [0; 16] };
                 // A refused request causes no probe, which the count of bytes shows.
                 let _ = machine.dial_back(at(millis), id(peer), probe, bytes);
             }
-            prop_assert!(went <= came);
+            prop_assert!(sent <= received);
             prop_assert!(machine.due.len() <= 3 * MAX_PER_MINUTE);
         }
     }

@@ -8,11 +8,11 @@ use kad_core::{Duration, Instant};
 use super::PORT;
 
 /// Lifetime of a flow without an answer, as in Linux (`nf_conntrack_udp_timeout`).
-pub(super) const UNANSWERED: Duration = Duration::from_secs(30);
+pub(super) const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lifetime of an answered flow, as in Linux (`nf_conntrack_udp_timeout_stream`) and RFC 4787 (REQ-5). Packets in
 /// either direction renew it.
-pub(super) const ANSWERED: Duration = Duration::from_secs(120);
+pub(super) const ANSWERED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Flows of one host, ten times a full connection pool. When full, the flow that ends first is dropped.
 const MAX_FLOWS: usize = 4_096;
@@ -90,7 +90,12 @@ impl Flows {
 
     fn renew(&mut self, now: Instant, remote: SocketAddr) {
         if let Some(flow) = self.flows.get_mut(&remote) {
-            flow.until = now + if flow.answered { ANSWERED } else { UNANSWERED };
+            flow.until = now
+                + if flow.answered {
+                    ANSWERED_TIMEOUT
+                } else {
+                    UNANSWERED_TIMEOUT
+                };
             if flow.port == PORT {
                 self.open_until = self.open_until.max(flow.until);
             }

@@ -14,23 +14,23 @@ pub enum Mapping {
 }
 
 /// The first external port that is not the host's own.
-const FIRST: u16 = 30_000;
+const FIRST_PORT: u16 = 30_000;
 
 /// Number of external ports used in turn, more than any test has live flows.
-const PORTS: u16 = 30_000;
+const PORT_COUNT: u16 = 30_000;
 
-/// Distance between two ports used in a row. It is coprime to [`PORTS`], so that each port is used.
-const STEP: u16 = 7;
+/// Distance between two ports used in a row. It is coprime to [`PORT_COUNT`], so that each port is used.
+const PORT_STEP: u16 = 7;
 
 impl Mapping {
     /// The port of a new flow. `occupied`: another flow uses the host's own port towards this destination.
-    pub(super) const fn choose(self, occupied: bool, given: &mut u16) -> u16 {
+    pub(super) const fn choose(self, occupied: bool, port_offset: &mut u16) -> u16 {
         match self {
             Self::None => PORT,
             Self::EndpointIndependent if !occupied => PORT,
             Self::EndpointIndependent | Self::EndpointDependent => {
-                *given = (*given + STEP) % PORTS;
-                FIRST + *given
+                *port_offset = (*port_offset + PORT_STEP) % PORT_COUNT;
+                FIRST_PORT + *port_offset
             }
         }
     }

@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 use kad_core::Instant;
 
 use super::PORT;
-use super::expiry::UNANSWERED;
+use super::expiry::UNANSWERED_TIMEOUT;
 
 /// Recorded senders. Packets of further ones have no effect.
-const MAX_UNINVITED: usize = 1_024;
+const MAX_UNSOLICITED: usize = 1_024;
 
 /// Senders of unsolicited packets to the host's own port, and when each record ends.
 #[derive(Debug)]
@@ -29,11 +29,11 @@ impl UnsolicitedSenders {
         if port != PORT {
             return;
         }
-        if self.0.len() >= MAX_UNINVITED {
+        if self.0.len() >= MAX_UNSOLICITED {
             self.0.retain(|_, until| now < *until);
         }
-        if self.0.len() < MAX_UNINVITED || self.0.contains_key(&from) {
-            self.0.insert(from, now + UNANSWERED);
+        if self.0.len() < MAX_UNSOLICITED || self.0.contains_key(&from) {
+            self.0.insert(from, now + UNANSWERED_TIMEOUT);
         }
     }
 

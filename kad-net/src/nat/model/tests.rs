@@ -1,7 +1,7 @@
 use kad_core::Duration;
 use proptest::prelude::*;
 
-use super::expiry::{ANSWERED, UNANSWERED};
+use super::expiry::{ANSWERED_TIMEOUT, UNANSWERED_TIMEOUT};
 use super::*;
 
 fn at(millis: u64) -> Instant {
@@ -20,7 +20,7 @@ struct Oracle {
     forwarded: bool,
     /// Time, remote address, external port, and whether it came in.
     passed: Vec<(Instant, SocketAddr, u16, bool)>,
-    uninvited: Vec<(Instant, SocketAddr)>,
+    unsolicited: Vec<(Instant, SocketAddr)>,
 }
 
 impl Oracle {
@@ -34,13 +34,17 @@ impl Oracle {
             let alive = flow.filter(|(_, until, _)| when < *until);
             flow = match (alive, answer) {
                 (None, true) if !(self.forwarded && port == PORT) => flow,
-                (None, _) => Some((port, when + UNANSWERED, false)),
+                (None, _) => Some((port, when + UNANSWERED_TIMEOUT, false)),
                 (Some((known, until, answered)), true) if known != port => Some((known, until, answered)),
                 (Some((known, _, answered)), _) => {
                     let answered = answered || answer;
                     Some((
                         known,
-                        when + if answered { ANSWERED } else { UNANSWERED },
+                        when + if answered {
+                            ANSWERED_TIMEOUT
+                        } else {
+                            UNANSWERED_TIMEOUT
+                        },
                         answered,
                     ))
                 }
@@ -67,8 +71,9 @@ impl Oracle {
     }
 
     fn is_poisoned(&self, now: Instant, remote: SocketAddr) -> bool {
-        let recent = |(when, from): &(Instant, SocketAddr)| *from == remote && now.since(*when) < UNANSWERED;
-        self.kind == Kind::Leaky && self.uninvited.iter().any(recent)
+        let recent =
+            |(when, from): &(Instant, SocketAddr)| *from == remote && now.since(*when) < UNANSWERED_TIMEOUT;
+        self.kind == Kind::Leaky && self.unsolicited.iter().any(recent)
     }
 }
 
@@ -84,7 +89,7 @@ proptest! {
         let kind = KINDS[kind];
         let mut nat = Nat::new(kind, OWN);
         nat.forward(forwarded);
-        let mut oracle = Oracle { kind, forwarded, passed: Vec::new(), uninvited: Vec::new() };
+        let mut oracle = Oracle { kind, forwarded, passed: Vec::new(), unsolicited: Vec::new() };
         let mut millis = 0;
         for (wait, host, port, goes_out, aim) in packets {
             millis += wait;
@@ -119,7 +124,7 @@ proptest! {
                 if passes {
                     oracle.passed.push((now, there, port, true));
                 } else if port == PORT {
-                    oracle.uninvited.push((now, there));
+                    oracle.unsolicited.push((now, there));
                 }
             }
             let flow = oracle.flow(there).filter(|(_, until)| now < *until);
@@ -150,7 +155,7 @@ fn flows_and_unsolicited_senders_are_bounded() {
         nat.send(now, SocketAddr::from(([30, 0, high, low], 5_000)));
         nat.receive(now, SocketAddr::from(([40, 0, high, low], 5_000)), PORT);
     }
-    assert!(nat.flows.len() <= 4_096 && nat.uninvited.len() <= 1_024);
+    assert!(nat.flows.len() <= 4_096 && nat.unsolicited.len() <= 1_024);
     let last = SocketAddr::from(([30, 0, 39, 15], 5_000));
     assert_eq!(nat.port_towards(at(1_000), last), Some(PORT), "the newest stays");
     assert!(nat.receive(at(1_000) + Duration::from_secs(20), last, PORT));

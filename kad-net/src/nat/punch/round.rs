@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use kad_core::{Duration, Instant};
 
 /// When the first punches are sent. They overlap because packets may be lost.
-const FIRST: [Duration; 5] = [
+const FIRST_VOLLEYS: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(30),
     Duration::from_millis(60),
@@ -14,65 +14,65 @@ const FIRST: [Duration; 5] = [
 ];
 
 /// Interval of further punches.
-const THEN: Duration = Duration::from_millis(150);
+const VOLLEY_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Duration of a round in which no punch arrives.
-const ROUND: Duration = Duration::from_millis(2500);
+const ROUND_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// Time for the handshake after the first received punch.
-const HANDSHAKE: Duration = Duration::from_secs(3);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the side that dials second waits for the other's handshake after a punch.
-const YIELD: Duration = Duration::from_millis(500);
+const SECOND_DIAL_DELAY: Duration = Duration::from_millis(500);
 
 /// A running round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Round {
-    began: Instant,
+    started_at: Instant,
     /// Volleys sent, each with one punch per target.
     volleys: u32,
     /// Address of the peer, and when its first punch arrived.
-    pub(super) heard: Option<(SocketAddr, Instant)>,
+    pub(super) received: Option<(SocketAddr, Instant)>,
     pub(super) dialled: bool,
     /// Whether the peer's handshake has begun.
-    pub(super) arriving: bool,
+    pub(super) is_peer_dialling: bool,
 }
 
 impl Round {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            began: now,
+            started_at: now,
             volleys: 0,
-            heard: None,
+            received: None,
             dialled: false,
-            arriving: false,
+            is_peer_dialling: false,
         }
     }
 
     /// When the next action is due.
     pub(super) fn next(&self) -> Instant {
-        let volley = self.began + volley(self.volleys);
+        let volley = self.started_at + volley(self.volleys);
         let first = self.dials_at().map_or(volley, |dial| dial.min(volley));
         first.min(self.ends())
     }
 
     /// When the round ends without a connection.
     pub(super) fn ends(&self) -> Instant {
-        match self.heard {
-            Some((_, at)) => at + HANDSHAKE,
-            None => self.began + ROUND,
+        match self.received {
+            Some((_, at)) => at + HANDSHAKE_TIMEOUT,
+            None => self.started_at + ROUND_TIMEOUT,
         }
     }
 
     /// When the side that dials second starts to dial.
     pub(super) fn dials_at(&self) -> Option<Instant> {
-        let (_, heard) = self.heard?;
-        (!self.dialled && !self.arriving).then(|| heard + YIELD)
+        let (_, received) = self.received?;
+        (!self.dialled && !self.is_peer_dialling).then(|| received + SECOND_DIAL_DELAY)
     }
 
     /// Whether a volley is due.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        self.began + volley(self.volleys) <= now
+        self.started_at + volley(self.volleys) <= now
     }
 
     /// Counts the volley that was sent, and skips those missed by a late timer.
@@ -85,7 +85,10 @@ impl Round {
 
 /// When a volley is due, relative to the start of its round.
 fn volley(n: u32) -> Duration {
-    let last = FIRST[FIRST.len() - 1];
-    let later = n.saturating_sub(FIRST.len() as u32 - 1);
-    FIRST.get(n as usize).copied().unwrap_or(last + THEN * later)
+    let last = FIRST_VOLLEYS[FIRST_VOLLEYS.len() - 1];
+    let later = n.saturating_sub(FIRST_VOLLEYS.len() as u32 - 1);
+    FIRST_VOLLEYS
+        .get(n as usize)
+        .copied()
+        .unwrap_or(last + VOLLEY_INTERVAL * later)
 }

@@ -61,7 +61,7 @@ const fn go(millis: u64) -> Event {
     }
 }
 
-fn heard(from: &str) -> Event {
+fn received(from: &str) -> Event {
     Event::Heard { from: socket(from) }
 }
 
@@ -91,10 +91,10 @@ fn the_source_of_the_first_punch_becomes_the_target() {
     let to = socket(from);
     let answer = Action::Punch { to };
     assert_eq!(
-        attempt.feed(110, heard(from)),
+        attempt.feed(110, received(from)),
         [answer, answer, answer, Action::Dial { to }]
     );
-    assert_eq!(attempt.feed(111, heard(X)), []);
+    assert_eq!(attempt.feed(111, received(X)), []);
     assert!(attempt.run(3000).iter().all(|(_, action)| *action == answer));
 }
 
@@ -104,7 +104,7 @@ fn a_punch_from_another_host_is_ignored() {
     for event in [go(0), Event::Timeout] {
         attempt.feed(0, event);
     }
-    assert_eq!(attempt.feed(1, heard("6.6.6.6:4001")), []);
+    assert_eq!(attempt.feed(1, received("6.6.6.6:4001")), []);
     assert_eq!(attempt.0.untimely(), 1);
     assert!(
         !attempt
@@ -120,7 +120,7 @@ fn the_higher_id_dials_after_half_a_second_without_a_handshake() {
         let mut attempt = Attempt::new(false, false);
         attempt.feed(0, go(0));
         attempt.run(50);
-        assert_eq!(attempt.feed(60, heard(X)).len(), ANSWERS);
+        assert_eq!(attempt.feed(60, received(X)).len(), REPLY_PUNCHES);
         if arrives {
             attempt.feed(300, Event::Arriving);
         }
@@ -190,9 +190,10 @@ fn a_coordinator_cannot_cause_endless_punching() {
     let mut punches = Vec::new();
     for millis in (0..600_000).step_by(100) {
         attempt.feed(millis, go(3_600_000));
-        let sent = attempt.run(millis + 99);
+        let last_sent = attempt.run(millis + 99);
         punches.extend(
-            sent.into_iter()
+            last_sent
+                .into_iter()
                 .filter(|(_, action)| matches!(action, Action::Punch { .. })),
         );
     }
@@ -218,7 +219,7 @@ fn the_longest_round_respects_the_punch_limit() {
     let mut actions = attempt.run(2499);
     actions.extend(
         attempt
-            .feed(2499, heard(X))
+            .feed(2499, received(X))
             .into_iter()
             .map(|action| (2499, action)),
     );
@@ -242,20 +243,20 @@ fn a_requested_delay_is_limited_to_two_seconds() {
 fn a_failed_round_aborts_its_dial() {
     let mut attempt = Attempt::new(true, false);
     attempt.feed(0, go(0));
-    attempt.feed(10, heard(X));
+    attempt.feed(10, received(X));
     let actions = attempt.run(60_000);
     assert_eq!(
         actions[actions.len() - 2..],
         [(3010, Action::StopDial), (3010, Action::Missed)]
     );
-    assert_eq!(attempt.feed(20_000, heard(X)), [], "between rounds");
+    assert_eq!(attempt.feed(20_000, received(X)), [], "between rounds");
 }
 
 #[test]
 fn an_early_punch_starts_the_round() {
     let mut attempt = Attempt::new(true, false);
     attempt.feed(0, go(500));
-    assert_eq!(attempt.feed(10, heard(X)).len(), ANSWERS + 1);
+    assert_eq!(attempt.feed(10, received(X)).len(), REPLY_PUNCHES + 1);
     assert_eq!(attempt.0.poll_timeout(), Some(at(10)));
 }
 
@@ -263,7 +264,7 @@ fn an_early_punch_starts_the_round() {
 fn a_lost_connection_starts_a_new_round() {
     let mut attempt = Attempt::new(true, true);
     attempt.feed(0, go(0));
-    attempt.feed(40, heard(X));
+    attempt.feed(40, received(X));
     attempt.feed(90, Event::Connected { by: Dialler::Us });
     assert_eq!(attempt.0.poll_timeout(), None);
     assert_eq!(
@@ -301,7 +302,7 @@ fn event() -> impl Strategy<Value = Event> {
     let from = prop_oneof![Just(X), Just("8.8.8.8:7"), Just("6.6.6.6:4001")];
     prop_oneof![
         (0u64..5000).prop_map(go),
-        from.prop_map(heard),
+        from.prop_map(received),
         Just(Event::Arriving),
         by.clone().prop_map(|by| Event::Connected { by }),
         by.prop_map(|by| Event::Closed { by }),
@@ -318,13 +319,13 @@ proptest! {
         events in prop::collection::vec((0u64..40_000, event()), 0..60), lower: bool, asks: bool,
     ) {
         let mut attempt = Attempt::new(lower, asks);
-        let (mut millis, mut stands, mut punches) = (0, Vec::new(), Vec::new());
+        let (mut millis, mut open, mut punches) = (0, Vec::new(), Vec::new());
         for (wait, event) in events {
             millis += wait;
             let mut actions = attempt.run(millis);
             match event {
-                Event::Connected { by } if !stands.contains(&by) => stands.push(by),
-                Event::Closed { by } => stands.retain(|other| *other != by),
+                Event::Connected { by } if !open.contains(&by) => open.push(by),
+                Event::Closed { by } => open.retain(|other| *other != by),
                 _ => {}
             }
             actions.extend(attempt.feed(millis, event).into_iter().map(|action| (millis, action)));
@@ -334,14 +335,14 @@ proptest! {
                         prop_assert_eq!(to.ip(), socket(X).ip());
                         punches.push(when);
                     }
-                    Action::Use { by } => prop_assert!(stands.contains(&by)),
-                    Action::Retire { by } => stands.retain(|other| *other != by),
-                    Action::FallBack => prop_assert!(stands.is_empty()),
+                    Action::Use { by } => prop_assert!(open.contains(&by)),
+                    Action::Retire { by } => open.retain(|other| *other != by),
+                    Action::FallBack => prop_assert!(open.is_empty()),
                     Action::Ask => prop_assert!(asks),
                     Action::StopDial | Action::Missed => {}
                 }
             }
-            prop_assert_eq!(attempt.0.is_direct(), !stands.is_empty());
+            prop_assert_eq!(attempt.0.is_direct(), !open.is_empty());
         }
         for window in punches.windows(2 * MAX_PUNCHES + 1) {
             prop_assert!(window[2 * MAX_PUNCHES] - window[0] > 5_500);
@@ -362,7 +363,7 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
     attempt.feed(now, go(0));
     let actions = attempt.run(now + 3000);
     assert_eq!(actions.last(), Some(&(now + 2500, Action::Missed)));
-    assert_eq!(attempt.0.missed, 1);
+    assert_eq!(attempt.0.failed_rounds, 1);
 
     // Endless refusals end like a missing answer.
     let mut attempt = Attempt::new(true, true);
@@ -372,7 +373,7 @@ fn a_busy_coordinator_is_asked_again_without_a_failed_round() {
         now += 5000;
         attempt.run(now);
     }
-    assert_eq!(attempt.0.missed, 0);
+    assert_eq!(attempt.0.failed_rounds, 0);
     assert_eq!(attempt.run(now + 5000), [(now + 5000, Action::Missed)]);
 }
 

@@ -32,7 +32,7 @@ pub enum Event {
         /// The nonce of the check.
         nonce: [u8; 16],
         /// Whether a target accepted the request to probe.
-        passed_on: bool,
+        delegated: bool,
     },
     /// A probe arrived.
     Probed {

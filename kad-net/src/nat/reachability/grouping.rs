@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use crate::nat::prefix::{Family, host, site};
+use crate::nat::prefix::{Family, host, subnet};
 use crate::wire::Scope;
 
 /// Groups from which probes must arrive, and consecutive checks without a probe that disprove an address.
-pub(super) const ENOUGH: usize = 3;
+pub(super) const QUORUM: usize = 3;
 
 /// Whether proofs and helpers are grouped by subnet or by host.
 ///
@@ -24,15 +24,15 @@ impl Grouping {
     pub(super) fn among(servers: impl Iterator<Item = IpAddr>, family: Family, scope: Scope) -> Self {
         let (mut hosts, mut subnets) = (Vec::new(), Vec::new());
         for server in servers.filter(|server| Family::of(*server) == family) {
-            let (host, site) = (host(server), site(server, scope));
+            let (host, subnet) = (host(server), subnet(server, scope));
             if !hosts.contains(&host) {
                 hosts.push(host);
             }
-            if !subnets.contains(&site) {
-                subnets.push(site);
+            if !subnets.contains(&subnet) {
+                subnets.push(subnet);
             }
         }
-        match hosts.len() >= ENOUGH && subnets.len() < ENOUGH {
+        match hosts.len() >= QUORUM && subnets.len() < QUORUM {
             true => Self::Hosts,
             false => Self::Subnets(scope),
         }
@@ -41,7 +41,7 @@ impl Grouping {
     /// The group of a host.
     pub(super) fn of(self, ip: IpAddr) -> IpAddr {
         match self {
-            Self::Subnets(scope) => site(ip, scope),
+            Self::Subnets(scope) => subnet(ip, scope),
             Self::Hosts => host(ip),
         }
     }

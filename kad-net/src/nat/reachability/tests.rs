@@ -27,15 +27,15 @@ struct World {
     /// Number of helpers that claim to have passed on a check and did not.
     liars: u64,
     /// Targets are hosts that the node has contacted.
-    met: bool,
+    is_contacted: bool,
 }
 
 const OPEN: World = World {
     open: true,
     liars: 0,
-    met: false,
+    is_contacted: false,
 };
-const SHUT: World = World { open: false, ..OPEN };
+const FILTERED: World = World { open: false, ..OPEN };
 
 struct Node {
     machine: Reachability,
@@ -120,14 +120,14 @@ impl Node {
                 assert_eq!(address, socket(US));
                 self.feed(Event::Answered {
                     nonce,
-                    passed_on: true,
+                    delegated: true,
                 });
                 if !world.open || helper < id(world.liars) {
                     continue;
                 }
                 let n = self.checks as u8;
                 let from = SocketAddr::from(([30, n, 0, 1], 5000));
-                if world.met {
+                if world.is_contacted {
                     self.send(from.ip());
                 }
                 self.probe(from, nonce);
@@ -155,11 +155,11 @@ fn a_reachable_node_becomes_a_server_after_a_minute() {
 #[test]
 fn a_node_behind_a_nat_stays_a_client_and_its_checks_become_rare() {
     let mut node = Node::new(4);
-    node.run(at(180), SHUT);
+    node.run(at(180), FILTERED);
     assert_eq!((node.machine.role(), &node.roles[..]), (Role::Client, &[][..]));
     let early = node.checks;
     assert!(early <= 8, "{early}");
-    node.run(at(24 * 3600), SHUT);
+    node.run(at(24 * 3600), FILTERED);
     assert!(node.checks - early <= 5 * 26, "{}", node.checks);
     assert_eq!(node.roles, []);
 }
@@ -167,7 +167,13 @@ fn a_node_behind_a_nat_stays_a_client_and_its_checks_become_rare() {
 #[test]
 fn probes_from_contacted_hosts_prove_nothing() {
     let mut node = Node::new(4);
-    node.run(at(3600), World { met: true, ..OPEN });
+    node.run(
+        at(3600),
+        World {
+            is_contacted: true,
+            ..OPEN
+        },
+    );
     assert_eq!(
         (node.machine.role(), node.machine.reachable().count()),
         (Role::Client, 0)
@@ -258,7 +264,7 @@ fn an_unreachable_server_becomes_a_client() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
     assert_eq!(node.machine.role(), Role::Server);
-    node.run(at(200 + 6 * 60), SHUT);
+    node.run(at(200 + 6 * 60), FILTERED);
     assert_eq!(node.machine.role(), Role::Client);
     node.run(at(4 * 3600), OPEN);
     assert_eq!(node.machine.role(), Role::Server);
@@ -271,7 +277,7 @@ fn one_missing_probe_changes_nothing() {
     let before = node.checks;
     while node.checks == before {
         let due = node.machine.poll_timeout().unwrap();
-        node.run(due, SHUT);
+        node.run(due, FILTERED);
     }
     node.run(at(3600), OPEN);
     assert_eq!(node.roles.len(), 1);
@@ -279,18 +285,18 @@ fn one_missing_probe_changes_nothing() {
 
 #[test]
 fn the_third_missing_probe_makes_an_address_unreachable() {
-    for silences in [2, 3] {
+    for missed_probes in [2, 3] {
         let mut node = Node::new(4);
         node.run(at(200), OPEN);
         let before = node.checks;
-        while node.checks < before + silences {
+        while node.checks < before + missed_probes {
             let due = node.machine.poll_timeout().unwrap();
-            node.run(due, SHUT);
+            node.run(due, FILTERED);
         }
         // The last check has timed out, and the next one is not due.
         let due = node.machine.poll_timeout().unwrap();
-        node.run(due, SHUT);
-        assert_eq!(node.machine.reachable().count(), usize::from(silences < 3));
+        node.run(due, FILTERED);
+        assert_eq!(node.machine.reachable().count(), usize::from(missed_probes < 3));
     }
 }
 
@@ -302,13 +308,13 @@ fn a_server_stays_one_while_another_address_is_reachable() {
     let before = node.checks;
     while node.checks < before + 2 {
         let due = node.machine.poll_timeout().unwrap();
-        node.run(due, SHUT);
+        node.run(due, FILTERED);
     }
     for n in 0..3 {
         let from = socket(&format!("[2001:db8:{n}99::1]:9"));
         node.call(from);
     }
-    node.run(Instant::from_micros(node.now.as_micros() + 30_000_000), SHUT);
+    node.run(Instant::from_micros(node.now.as_micros() + 30_000_000), FILTERED);
     assert_eq!(
         node.machine.reachable().collect::<Vec<_>>(),
         [socket("[2001:db8::7]:4001")]
@@ -342,7 +348,7 @@ fn unsolicited_connections_count_like_probes() {
         node.call(socket(&format!("40.{n}.0.2:9")));
     }
     assert_eq!(node.machine.reachable().count(), 1);
-    node.run(at(61), SHUT);
+    node.run(at(61), FILTERED);
     assert_eq!(node.machine.role(), Role::Server);
 
     let mut node = Node::new(0);
@@ -366,14 +372,21 @@ fn fixed_roles_and_the_first_node_need_no_proof() {
         };
         let mut node = Node::with(config, Scope::Global, false, 4);
         let first = node.machine.role();
-        node.run(at(300), if role == RoleChoice::Client { OPEN } else { SHUT });
+        node.run(
+            at(300),
+            if role == RoleChoice::Client {
+                OPEN
+            } else {
+                FILTERED
+            },
+        );
         (first, node.machine.role())
     };
     assert_eq!(fixed(RoleChoice::Client), (Role::Client, Role::Client));
     assert_eq!(fixed(RoleChoice::Server), (Role::Server, Role::Server));
 
     let mut alone = Node::with(ReachabilityConfig::default(), Scope::Global, true, 0);
-    alone.run(at(3600), SHUT);
+    alone.run(at(3600), FILTERED);
     assert_eq!(
         alone.machine.role(),
         Role::Server,
@@ -385,12 +398,12 @@ fn fixed_roles_and_the_first_node_need_no_proof() {
             ip: [20, n as u8, 0, 1].into(),
         });
     }
-    alone.run(at(7200), SHUT);
+    alone.run(at(7200), FILTERED);
     assert_eq!(alone.machine.role(), Role::Client);
 
     let mut private = Node::with(ReachabilityConfig::default(), Scope::Any, false, 4);
     private.feed(Event::NetworkChanged);
-    private.run(at(300), SHUT);
+    private.run(at(300), FILTERED);
     assert_eq!(private.machine.role(), Role::Server);
 }
 
@@ -414,7 +427,7 @@ fn a_proven_address_stays_when_it_is_no_longer_observed() {
         (node.machine.role(), node.machine.reachable().count()),
         (Role::Server, 1)
     );
-    node.run(at(900), SHUT);
+    node.run(at(900), FILTERED);
     node.feed(Event::Addresses(vec![]));
     assert_eq!(
         (node.machine.role(), node.machine.poll_timeout()),
@@ -438,19 +451,19 @@ proptest! {
     /// seed gives the same history.
     #[test]
     fn a_server_has_a_reachable_address(
-        turns in prop::collection::vec((1u64..900, any::<bool>(), 0u64..3, any::<bool>()), 1..12),
+        phases in prop::collection::vec((1u64..900, any::<bool>(), 0u64..3, any::<bool>()), 1..12),
     ) {
-        let story = || {
+        let history = || {
             let mut node = Node::new(5);
             let mut end = 0;
-            for &(secs, open, liars, met) in &turns {
+            for &(secs, open, liars, is_contacted) in &phases {
                 end += secs;
-                node.run(at(end), World { open, liars, met });
+                node.run(at(end), World { open, liars, is_contacted });
             }
             node
         };
-        let node = story();
-        prop_assert_eq!(&node.roles, &story().roles);
+        let node = history();
+        prop_assert_eq!(&node.roles, &history().roles);
         let is_server = node.machine.role() == Role::Server;
         prop_assert!(!is_server || node.machine.reachable().count() == 1);
         let mut before = (at(0), Role::Client);
@@ -461,7 +474,7 @@ proptest! {
             }
             before = (when, role);
         }
-        if turns.iter().all(|(_, open, ..)| !open) {
+        if phases.iter().all(|(_, open, ..)| !open) {
             prop_assert_eq!(node.roles.len(), 0);
         }
     }

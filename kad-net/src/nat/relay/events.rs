@@ -16,7 +16,7 @@ pub enum Event {
         /// The authenticated peer.
         peer: NodeId,
         /// The address of its connection.
-        leg: SocketAddr,
+        address: SocketAddr,
         /// Whether that connection runs through a relay.
         relayed: bool,
     },
@@ -30,7 +30,7 @@ pub enum Event {
         /// The authenticated peer.
         peer: NodeId,
         /// The address of its connection.
-        leg: SocketAddr,
+        address: SocketAddr,
         /// Whether that connection runs through a relay.
         relayed: bool,
         /// The peer with the reservation.
@@ -49,7 +49,7 @@ pub enum Event {
         /// The peer.
         peer: NodeId,
         /// The new address.
-        leg: SocketAddr,
+        address: SocketAddr,
     },
     /// The connection of a peer is closed.
     Gone {
@@ -93,7 +93,7 @@ pub enum Action {
         /// Its ends.
         between: [NodeId; 2],
         /// The reason.
-        why: End,
+        why: CloseReason,
     },
 }
 
@@ -116,7 +116,7 @@ pub enum Refusal {
 /// Why a session is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum End {
+pub enum CloseReason {
     /// One end has closed it.
     Closed,
     /// One end is disconnected.
@@ -126,7 +126,7 @@ pub enum End {
     /// It has reached its limit of bytes.
     Bytes,
     /// All sessions were taken, and one of an address group with fewer replaced it.
-    Displaced,
+    Evicted,
 }
 
 /// What to do with a datagram.
@@ -138,13 +138,13 @@ pub enum Verdict {
         to: SocketAddr,
     },
     /// Drop it without an answer.
-    Drop(Reason),
+    Drop(DropReason),
 }
 
 /// Why a datagram is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Reason {
+pub enum DropReason {
     /// The session does not exist.
     NoSession,
     /// It comes from neither end.
@@ -152,7 +152,7 @@ pub enum Reason {
     /// It is empty or too large.
     Size,
     /// The session has reached its limit of time or bytes.
-    Spent,
+    Exhausted,
     /// The session sends too fast.
     SessionRate,
     /// All sessions together send too fast.

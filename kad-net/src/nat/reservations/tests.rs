@@ -12,10 +12,10 @@ fn id(n: u64) -> NodeId {
     NodeId::from_limbs([n, 0, 0, 0])
 }
 
-fn known(n: u64, site: u8, millis: u64) -> Event {
+fn known(n: u64, subnet: u8, millis: u64) -> Event {
     Event::RelayKnown {
         relay: id(n),
-        at: ([20, site, 0, n as u8], 4001).into(),
+        at: ([20, subnet, 0, n as u8], 4001).into(),
         also: None,
         rtt: Duration::from_millis(millis),
     }
@@ -123,23 +123,23 @@ fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
         rtt: Duration::from_millis(10),
     };
     let mut node = Node::new();
-    assert!(!node.0.lacks(node.1, Family::V6), "no relay is needed");
+    assert!(!node.0.lacks_family(node.1, Family::V6), "no relay is needed");
     node.feed(Event::Needed(true));
-    assert!(node.0.lacks(node.1, Family::V6));
+    assert!(node.0.lacks_family(node.1, Family::V6));
     assert_eq!(node.feed(six(1)), [reserve(id(1))]);
-    assert!(!node.0.lacks(node.1, Family::V6), "a request is in flight");
-    assert!(node.0.lacks(node.1, Family::V4));
+    assert!(!node.0.lacks_family(node.1, Family::V6), "a request is in flight");
+    assert!(node.0.lacks_family(node.1, Family::V4));
     node.feed(Event::Refused { relay: id(1) });
-    assert!(node.0.lacks(node.1, Family::V6));
+    assert!(node.0.lacks_family(node.1, Family::V6));
     node.feed(six(2));
     node.grant(2);
-    assert!(!node.0.lacks(node.1, Family::V6));
+    assert!(!node.0.lacks_family(node.1, Family::V6));
 }
 
 #[test]
 fn the_nearest_relays_in_three_subnets_are_asked() {
     let mut node = Node::new();
-    for (n, site, millis) in [
+    for (n, subnet, millis) in [
         (1, 1, 10),
         (2, 1, 11),
         (3, 2, 50),
@@ -147,7 +147,7 @@ fn the_nearest_relays_in_three_subnets_are_asked() {
         (5, 4, 40),
         (6, 5, 300),
     ] {
-        assert_eq!(node.feed(known(n, site, millis)), []);
+        assert_eq!(node.feed(known(n, subnet, millis)), []);
     }
     let out = node.feed(Event::Needed(true));
     assert_eq!(out, [reserve(id(1)), reserve(id(5)), reserve(id(3))]);
@@ -162,7 +162,7 @@ fn the_backoff_of_a_busy_relay_doubles_up_to_ten_minutes() {
     node.feed(known(2, 2, 20));
     assert_eq!(node.feed(Event::Needed(true)), [reserve(id(1)), reserve(id(2))]);
     node.grant(2);
-    let rest = |node: &mut Node| {
+    let backoff = |node: &mut Node| {
         let busy = node.1;
         node.feed(Event::Busy { relay: id(1) });
         loop {
@@ -176,10 +176,10 @@ fn the_backoff_of_a_busy_relay_doubles_up_to_ten_minutes() {
         }
     };
     for doubled in [10, 20, 40, 80, 160, 320, 600, 600, 600] {
-        let rest = rest(&mut node);
+        let backoff = backoff(&mut node);
         assert!(
-            (doubled..=doubled * 9 / 8).contains(&rest),
-            "{rest} for {doubled}"
+            (doubled..=doubled * 9 / 8).contains(&backoff),
+            "{backoff} for {doubled}"
         );
     }
     // A granted reservation resets the backoff.
@@ -188,7 +188,7 @@ fn the_backoff_of_a_busy_relay_doubles_up_to_ten_minutes() {
     while node.wait() != [reserve(id(1))] {
         node.grant(2);
     }
-    assert!((10..12).contains(&rest(&mut node)));
+    assert!((10..12).contains(&backoff(&mut node)));
 }
 
 #[test]
@@ -365,7 +365,7 @@ fn event() -> impl Strategy<Value = Event> {
     let relay = || (0u64..8).prop_map(id);
     prop_oneof![
         any::<bool>().prop_map(Event::Needed),
-        (0u64..8, 0u8..5, 1u64..300).prop_map(|(n, site, millis)| known(n, site, millis)),
+        (0u64..8, 0u8..5, 1u64..300).prop_map(|(n, subnet, millis)| known(n, subnet, millis)),
         relay().prop_map(|relay| Event::RelayGone { relay }),
         (relay(), 0u64..9000).prop_map(|(relay, secs)| Event::Granted {
             relay,
@@ -394,7 +394,7 @@ proptest! {
             node.1 = until;
             // A relay that moves to another subnet may break the rule until its renewal.
             if let Event::RelayKnown { relay, at, .. } = event
-                && node.0.relays.iter().any(|known| known.id == relay && known.site != site(at.ip(), Scope::Global))
+                && node.0.relays.iter().any(|known| known.id == relay && known.subnet != subnet(at.ip(), Scope::Global))
             {
                 continue;
             }
@@ -403,15 +403,15 @@ proptest! {
             }
             let out = node.feed(event);
             prop_assert!(out.len() <= 2 * MAX_RESERVED);
-            let taken: Vec<_> = node.0.taken().map(|relay| relay.site).collect();
-            prop_assert!(taken.len() <= MAX_RESERVED);
-            prop_assert!((1..taken.len()).all(|n| !taken[..n].contains(&taken[n])));
-            prop_assert!(needed || taken.is_empty());
+            let in_use: Vec<_> = node.0.in_use().map(|relay| relay.subnet).collect();
+            prop_assert!(in_use.len() <= MAX_RESERVED);
+            prop_assert!((1..in_use.len()).all(|n| !in_use[..n].contains(&in_use[n])));
+            prop_assert!(needed || in_use.is_empty());
             let idle = node.0.relays.iter().any(|relay| {
-                let rested = matches!(relay.state, State::Idle { rests_until } if rests_until <= node.1);
-                rested && !taken.contains(&relay.site)
+                let is_available = matches!(relay.state, State::Idle { backoff_until } if backoff_until <= node.1);
+                is_available && !in_use.contains(&relay.subnet)
             });
-            prop_assert!(!needed || !idle || taken.len() == MAX_RESERVED);
+            prop_assert!(!needed || !idle || in_use.len() == MAX_RESERVED);
         }
     }
 }
@@ -420,13 +420,13 @@ proptest! {
 fn a_client_is_short_of_relays_until_it_knows_six() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
-    assert!(!node.0.is_short(), "no relay is needed");
+    assert!(!node.0.has_few_relays(), "no relay is needed");
     node.feed(Event::Needed(true));
     for n in 2..=6 {
-        assert!(node.0.is_short(), "with {}", n - 1);
+        assert!(node.0.has_few_relays(), "with {}", n - 1);
         node.feed(known(n, n as u8, 10));
     }
-    assert!(!node.0.is_short());
+    assert!(!node.0.has_few_relays());
     node.feed(Event::RelayGone { relay: id(3) });
-    assert!(node.0.is_short());
+    assert!(node.0.has_few_relays());
 }

@@ -17,13 +17,13 @@ const NEWCOMERS: usize = 13;
 
 /// As in `kad-node/src/connectivity/join/proof.rs`.
 const BOOTSTRAP: usize = 4;
-const BEGIN_WITH: usize = 2;
-const MET_BEFORE: usize = 4;
-const MET_AT_MOST: usize = 8;
-const STRANGERS: usize = 3;
-const WITHIN: Duration = Duration::from_secs(5);
-const AT_MOST: Duration = Duration::from_secs(20);
-const ONE_MORE_AFTER: Duration = Duration::from_secs(1);
+const INITIAL_BOOTSTRAP: usize = 2;
+const INITIAL_CONTACTS: usize = 4;
+const CONTACT_LIMIT: usize = 8;
+const LEFT_UNCONTACTED: usize = 3;
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+const LONG_JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+const NEXT_CONTACT_DELAY: Duration = Duration::from_secs(1);
 
 /// Servers that each server has dialled.
 const KNOWN: usize = 8;
@@ -38,10 +38,10 @@ fn number(id: NodeId) -> usize {
     id.to_key().to_limbs()[0] as usize - 1
 }
 
-/// The address of a server. Each subnet has `per_site` of them.
-fn socket(n: usize, per_site: usize) -> SocketAddr {
-    let site = n / per_site;
-    SocketAddr::from(([20, site as u8, 0, 1 + (n % per_site) as u8], 4001))
+/// The address of a server. Each subnet has `per_subnet` of them.
+fn socket(n: usize, per_subnet: usize) -> SocketAddr {
+    let subnet = n / per_subnet;
+    SocketAddr::from(([20, subnet as u8, 0, 1 + (n % per_subnet) as u8], 4001))
 }
 
 struct Newcomer {
@@ -52,7 +52,7 @@ struct Newcomer {
     contacted: Contacted,
     /// Servers in the order in which it connects to them.
     order: Vec<usize>,
-    met: usize,
+    contacts: usize,
     quiet_since: Instant,
     joined: bool,
     proven_before: bool,
@@ -61,7 +61,7 @@ struct Newcomer {
 
 struct Simulation {
     now: Instant,
-    per_site: usize,
+    per_subnet: usize,
     servers: Vec<DialBack>,
     /// Whether a server refuses all requests.
     useless: Vec<bool>,
@@ -69,9 +69,9 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(count: usize, per_site: usize, seed: u8) -> Self {
-        let mut draws = KeyedRng::new(&[seed; 32], "simultaneous joins");
-        let mut pick = |of: usize| draws.pick(of).expect("the bound is positive");
+    fn new(count: usize, per_subnet: usize, seed: u8) -> Self {
+        let mut rng = KeyedRng::new(&[seed; 32], "simultaneous joins");
+        let mut pick = |of: usize| rng.pick(of).expect("the bound is positive");
         let mut servers = Vec::new();
         for n in 0..count {
             let mut machine = DialBack::new(Scope::Global, &[n as u8; 32]);
@@ -80,11 +80,11 @@ impl Simulation {
             let known = (0..KNOWN).map(|_| pick(count)).filter(|other| *other != n);
             let known = known.map(|other| dial_back::Event::TargetKnown {
                 target: server_id(other),
-                ip: socket(other, per_site).ip(),
+                ip: socket(other, per_subnet).ip(),
                 dialled,
             });
             let own = dial_back::Event::OwnHost {
-                ip: socket(n, per_site).ip(),
+                ip: socket(n, per_subnet).ip(),
             };
             for event in known.collect::<Vec<_>>().into_iter().chain([own]) {
                 machine.handle(Instant::ZERO, event, &mut Vec::new());
@@ -100,7 +100,7 @@ impl Simulation {
                 order.swap(last, pick(last + 1));
             }
             let mut begin: Vec<usize> = order.iter().copied().filter(|n| *n < BOOTSTRAP).collect();
-            begin.truncate(BEGIN_WITH);
+            begin.truncate(INITIAL_BOOTSTRAP);
             order.retain(|n| !begin.contains(n));
             let host = Ipv4Addr::new(8, 8, n as u8, 8);
             Newcomer {
@@ -115,7 +115,7 @@ impl Simulation {
                 ),
                 contacted: Contacted::default(),
                 order: begin.into_iter().chain(order).collect(),
-                met: 0,
+                contacts: 0,
                 quiet_since: Instant::ZERO,
                 joined: false,
                 proven_before: false,
@@ -125,7 +125,7 @@ impl Simulation {
         let newcomers = newcomers.collect();
         Self {
             now: Instant::ZERO,
-            per_site,
+            per_subnet,
             servers,
             useless,
             newcomers,
@@ -150,13 +150,13 @@ impl Simulation {
     fn check(&mut self, node: usize, helper: usize, address: SocketAddr, nonce: [u8; 16]) {
         let now = self.now;
         let newcomer = &mut self.newcomers[node];
-        let to = socket(helper, self.per_site);
+        let to = socket(helper, self.per_subnet);
         newcomer.contacted.note(self.now, to.ip());
         let Some(source) = newcomer.nat.send(self.now, to) else {
             return;
         };
         let client = NodeId::from_limbs([0, node as u64 + 1, 0, 0]);
-        let mut passed_on = false;
+        let mut delegated = false;
         if !self.useless[helper]
             && let Ok(target) = self.servers[helper].check(now, client, source.ip(), address, CHECK_BYTES)
         {
@@ -167,11 +167,11 @@ impl Simulation {
             } else {
                 let (asked_by, probe) = (server_id(helper), Probe { to: address, nonce });
                 let accepted = self.servers[n].dial_back(now, asked_by, probe, DIAL_BACK_BYTES);
-                passed_on = accepted.is_ok();
+                delegated = accepted.is_ok();
                 self.probe(n);
             }
         }
-        self.feed(node, reachability::Event::Answered { nonce, passed_on });
+        self.feed(node, reachability::Event::Answered { nonce, delegated });
     }
 
     /// Sends the due probes of a server.
@@ -179,7 +179,7 @@ impl Simulation {
         let mut out = Vec::new();
         self.servers[n].handle(self.now, dial_back::Event::Timeout, &mut out);
         for Probe { to, nonce } in out {
-            let from = socket(n, self.per_site);
+            let from = socket(n, self.per_subnet);
             let is_there = |newcomer: &Newcomer| IpAddr::V4(newcomer.nat.ip()) == to.ip();
             let node = self.newcomers.iter().position(is_there).expect("a node asked");
             let newcomer = &mut self.newcomers[node];
@@ -195,13 +195,13 @@ impl Simulation {
         }
     }
 
-    fn meet_next(&mut self, node: usize) {
+    fn contact_next(&mut self, node: usize) {
         let newcomer = &mut self.newcomers[node];
-        let Some(&n) = newcomer.order.get(newcomer.met) else {
+        let Some(&n) = newcomer.order.get(newcomer.contacts) else {
             return;
         };
-        newcomer.met += 1;
-        let (at, now) = (socket(n, self.per_site), self.now);
+        newcomer.contacts += 1;
+        let (at, now) = (socket(n, self.per_subnet), self.now);
         newcomer.contacted.note(now, at.ip());
         let Some(seen) = newcomer.nat.send(now, at) else {
             return;
@@ -232,26 +232,26 @@ impl Simulation {
             probe_progress,
             ProbeProgress::TooFew | ProbeProgress::Asked | ProbeProgress::Heard
         );
-        let over = now.since(Instant::ZERO) >= if waits { AT_MOST } else { WITHIN };
+        let over = now.since(Instant::ZERO) >= if waits { LONG_JOIN_TIMEOUT } else { JOIN_TIMEOUT };
         if reachable || over {
             (newcomer.joined, newcomer.proven_before) = (true, reachable);
-            while self.newcomers[node].met < all {
-                self.meet_next(node);
+            while self.newcomers[node].contacts < all {
+                self.contact_next(node);
             }
         } else if !matches!(probe_progress, ProbeProgress::Unclear | ProbeProgress::TooFew) {
             newcomer.quiet_since = now;
-        } else if now >= newcomer.quiet_since + ONE_MORE_AFTER
-            && newcomer.met < MET_AT_MOST.min(all - STRANGERS)
+        } else if now >= newcomer.quiet_since + NEXT_CONTACT_DELAY
+            && newcomer.contacts < CONTACT_LIMIT.min(all - LEFT_UNCONTACTED)
         {
             newcomer.quiet_since = now;
-            self.meet_next(node);
+            self.contact_next(node);
         }
     }
 
     fn run(&mut self, until: Duration) {
         for node in 0..NEWCOMERS {
-            for _ in 0..MET_BEFORE {
-                self.meet_next(node);
+            for _ in 0..INITIAL_CONTACTS {
+                self.contact_next(node);
             }
         }
         while self.now < Instant::ZERO + until {
@@ -273,8 +273,8 @@ impl Simulation {
 }
 
 /// Runs simultaneous joins in one network.
-fn join_at_once(count: usize, per_site: usize, seed: u8) -> Result<(), TestCaseError> {
-    let mut simulation = Simulation::new(count, per_site, seed);
+fn join_at_once(count: usize, per_subnet: usize, seed: u8) -> Result<(), TestCaseError> {
+    let mut simulation = Simulation::new(count, per_subnet, seed);
     simulation.run(Duration::from_secs(180));
     for newcomer in &simulation.newcomers {
         let open = matches!(newcomer.kind, Kind::Open | Kind::Full);
@@ -300,9 +300,9 @@ const FAILED_ONCE: [(usize, usize, u8); 8] = [
 
 #[test]
 fn simultaneous_joins_find_their_roles_in_networks_that_once_failed() {
-    for (count, per_site, seed) in FAILED_ONCE {
-        if let Err(error) = join_at_once(count, per_site, seed) {
-            panic!("{count} servers, {per_site} per subnet, seed {seed}: {error}");
+    for (count, per_subnet, seed) in FAILED_ONCE {
+        if let Err(error) = join_at_once(count, per_subnet, seed) {
+            panic!("{count} servers, {per_subnet} per subnet, seed {seed}: {error}");
         }
     }
 }
@@ -313,11 +313,11 @@ proptest! {
     #[test]
     fn simultaneous_joins_prove_exactly_the_reachable_nodes(
         count in prop_oneof![10usize..16, 16usize..60, 60usize..200],
-        per_site in 1usize..4,
+        per_subnet in 1usize..4,
         seed: u8,
     ) {
         // With few subnets, hosts are counted instead: another test covers that.
-        prop_assume!(count / per_site >= 6);
-        join_at_once(count, per_site, seed)?;
+        prop_assume!(count / per_subnet >= 6);
+        join_at_once(count, per_subnet, seed)?;
     }
 }

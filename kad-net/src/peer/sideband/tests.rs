@@ -86,12 +86,12 @@ impl Meeting {
         let mut machine = sideband.relay().unwrap().lock();
         let reserve = Event::Reserve {
             peer: other.id,
-            leg: address(other),
+            address: address(other),
             relayed: false,
         };
         let open = Event::Open {
             peer: opener.id,
-            leg: address(opener),
+            address: address(opener),
             relayed: false,
             to: other.id,
         };

@@ -49,7 +49,7 @@ fn ports_occupied_by_a_late_start_are_free_after_a_silence() {
     let mut pair = Pair::new([Leaky, Leaky], false, 1).unwrap();
     pair.late = SECOND / 2;
     let took = pair.run(200 * SECOND).expect("the second round is in step");
-    assert_eq!(pair.missed, 1);
+    assert_eq!(pair.failed_rounds, 1);
     assert!(took > 35 * SECOND && took < 45 * SECOND, "{took:?}");
 }
 
@@ -60,7 +60,7 @@ fn without_delay_two_leaky_routers_never_connect_and_attempts_become_rare() {
     (pair.delay, pair.late, pair.late_rounds) = (Duration::ZERO, Duration::from_millis(1), usize::MAX);
     assert_eq!(pair.run(3600 * SECOND), None);
     // Three rounds, ten minutes of pause, repeated.
-    assert!((14..=18).contains(&pair.missed), "{}", pair.missed);
+    assert!((14..=18).contains(&pair.failed_rounds), "{}", pair.failed_rounds);
 }
 
 #[test]
@@ -129,7 +129,7 @@ proptest! {
         }
         for end in 0..2 {
             let of_end = pair.punches.iter().filter(|(_, by)| *by == end).count();
-            prop_assert!(of_end <= MAX_PUNCHES * (pair.missed + 1));
+            prop_assert!(of_end <= MAX_PUNCHES * (pair.failed_rounds + 1));
         }
         if took.is_some() {
             let used = pair.settle();

@@ -15,7 +15,7 @@ enum Packet {
     Finished,
 }
 
-enum Happening {
+enum Step {
     Arrives {
         at: usize,
         from: SocketAddr,
@@ -49,7 +49,7 @@ struct End {
 pub(super) struct Pair {
     ends: Vec<End>,
     now: Instant,
-    queue: BTreeMap<(Instant, u64), Happening>,
+    queue: BTreeMap<(Instant, u64), Step>,
     count: u64,
     /// One-way delay.
     pub(super) delay: Duration,
@@ -58,10 +58,10 @@ pub(super) struct Pair {
     pub(super) late_rounds: usize,
     /// Packet loss in percent.
     pub(super) loss: usize,
-    draws: KeyedRng,
+    rng: KeyedRng,
     /// Time and sender of each punch.
     pub(super) punches: Vec<(Instant, usize)>,
-    pub(super) missed: usize,
+    pub(super) failed_rounds: usize,
 }
 
 impl Pair {
@@ -108,26 +108,26 @@ impl Pair {
             late: Duration::ZERO,
             late_rounds: 1,
             loss: 0,
-            draws: KeyedRng::new(&[seed; 32], "loss"),
+            rng: KeyedRng::new(&[seed; 32], "loss"),
             punches: Vec::new(),
-            missed: 0,
+            failed_rounds: 0,
         })
     }
 
     fn ask(&mut self) {
         for end in 0..2 {
-            let late = if end == 1 && self.missed < self.late_rounds {
+            let late = if end == 1 && self.failed_rounds < self.late_rounds {
                 self.late
             } else {
                 Duration::ZERO
             };
-            self.later(Duration::from_millis(100) + late, Happening::Go { end });
+            self.later(Duration::from_millis(100) + late, Step::Go { end });
         }
     }
 
-    fn later(&mut self, after: Duration, happening: Happening) {
+    fn later(&mut self, after: Duration, step: Step) {
         self.count += 1;
-        self.queue.insert((self.now + after, self.count), happening);
+        self.queue.insert((self.now + after, self.count), step);
     }
 
     fn send(&mut self, end: usize, to: SocketAddr, packet: Packet) {
@@ -135,12 +135,12 @@ impl Pair {
             return;
         };
         let there = 1 - end;
-        let lost = self.draws.pick(100).is_some_and(|draw| draw < self.loss);
+        let lost = self.rng.pick(100).is_some_and(|draw| draw < self.loss);
         if to.ip() == self.ends[there].nat.ip() && !lost {
             let port = to.port();
             self.later(
                 self.delay,
-                Happening::Arrives {
+                Step::Arrives {
                     at: there,
                     from,
                     port,
@@ -171,44 +171,44 @@ impl Pair {
                 Action::Dial { to } => {
                     self.ends[end].dialling = true;
                     let after = DIAL_RTT * 3;
-                    self.later(Duration::ZERO, Happening::Resend { end, to, after });
+                    self.later(Duration::ZERO, Step::Resend { end, to, after });
                 }
                 Action::StopDial => self.ends[end].dialling = false,
                 Action::Use { by } => self.ends[end].in_use = Some(by),
-                Action::Missed if end == 0 => self.missed += 1,
+                Action::Missed if end == 0 => self.failed_rounds += 1,
                 Action::Missed | Action::Retire { .. } | Action::FallBack => {}
             }
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Go { end } => self.feed(end, Event::Go { wait: Duration::ZERO }),
-            Happening::Resend { end, to, after } if self.ends[end].dialling => {
+    fn perform(&mut self, step: Step) {
+        match step {
+            Step::Go { end } => self.feed(end, Event::Go { wait: Duration::ZERO }),
+            Step::Resend { end, to, after } if self.ends[end].dialling => {
                 self.send(end, to, Packet::Initial);
                 let after_next = after * 2;
                 self.later(
                     after,
-                    Happening::Resend {
+                    Step::Resend {
                         end,
                         to,
                         after: after_next,
                     },
                 );
             }
-            Happening::Resend { .. } | Happening::Finish { left: 0, .. } => {}
-            Happening::Finish { end, to, left } => {
+            Step::Resend { .. } | Step::Finish { left: 0, .. } => {}
+            Step::Finish { end, to, left } => {
                 self.send(end, to, Packet::Finished);
                 self.later(
                     DIAL_RTT * 3,
-                    Happening::Finish {
+                    Step::Finish {
                         end,
                         to,
                         left: left - 1,
                     },
                 );
             }
-            Happening::Arrives {
+            Step::Arrives {
                 at,
                 from,
                 port,
@@ -225,7 +225,7 @@ impl Pair {
                     }
                     Packet::Answer if self.ends[at].dialling => {
                         self.ends[at].dialling = false;
-                        self.happen(Happening::Finish {
+                        self.perform(Step::Finish {
                             end: at,
                             to: from,
                             left: 5,
@@ -259,8 +259,8 @@ impl Pair {
             match timer {
                 Some((at, end)) if at == next => self.feed(end, Event::Timeout),
                 _ => {
-                    let (_, happening) = self.queue.pop_first().expect("just peeked");
-                    self.happen(happening);
+                    let (_, step) = self.queue.pop_first().expect("just peeked");
+                    self.perform(step);
                 }
             }
         }
@@ -268,9 +268,9 @@ impl Pair {
 
     /// Delivers all packets in flight, and returns the connection that each node uses.
     pub(super) fn settle(&mut self) -> Vec<Option<Dialler>> {
-        while let Some(((at, _), happening)) = self.queue.pop_first() {
+        while let Some(((at, _), step)) = self.queue.pop_first() {
             self.now = at;
-            self.happen(happening);
+            self.perform(step);
         }
         self.ends.iter().map(|end| end.in_use).collect()
     }

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_silent_or_repeatedly_refusing_helper_is_not_asked_for_a_minute() {
-    for (answer, first) in [(Some(false), SHORT_REST), (None, REST)] {
+    for (answer, first) in [(Some(false), SHORT_BACKOFF), (None, HELPER_BACKOFF)] {
         let mut node = Node::new(1);
         let mut asked = Vec::new();
         while node.now < at(600) {
@@ -14,14 +14,17 @@ fn a_silent_or_repeatedly_refusing_helper_is_not_asked_for_a_minute() {
                     panic!("{action:?}")
                 };
                 asked.push(node.now);
-                if let Some(passed_on) = answer {
-                    node.feed(Event::Answered { nonce, passed_on });
+                if let Some(delegated) = answer {
+                    node.feed(Event::Answered { nonce, delegated });
                 }
             }
         }
         assert!(asked.len() > 5 && asked[1].since(asked[0]) >= first, "{asked:?}");
         let mut later = asked[1..].windows(2);
-        assert!(later.all(|two| two[1].since(two[0]) >= REST), "{asked:?}");
+        assert!(
+            later.all(|two| two[1].since(two[0]) >= HELPER_BACKOFF),
+            "{asked:?}"
+        );
     }
 }
 
@@ -40,15 +43,15 @@ fn requests_to_a_helper_respect_its_limit() {
             asked.push(node.now);
             node.feed(Event::Answered {
                 nonce,
-                passed_on: true,
+                delegated: true,
             });
         }
     }
-    assert!(asked.len() > 2 * ASKED_OF_EACH);
+    assert!(asked.len() > 2 * CHECKS_PER_HELPER);
     assert!(
         asked
-            .windows(ASKED_OF_EACH + 1)
-            .all(|some| some[ASKED_OF_EACH].since(some[0]) >= MINUTE)
+            .windows(CHECKS_PER_HELPER + 1)
+            .all(|some| some[CHECKS_PER_HELPER].since(some[0]) >= RATE_WINDOW)
     );
 }
 
@@ -134,8 +137,8 @@ fn if_all_servers_are_in_one_subnet_three_hosts_are_a_proof() {
 fn a_probe_from_a_contacted_host_is_no_try_and_another_helper_follows() {
     let mut node = Node::new(4);
     let (mut asked, mut last) = (Vec::new(), None);
-    let met = [30, 0, 0, 1];
-    node.send(met.into());
+    let is_contacted = [30, 0, 0, 1];
+    node.send(is_contacted.into());
     // More checks than the tries before a long pause, in less time than that pause.
     while asked.len() < 14 {
         node.now = node.machine.poll_timeout().unwrap();
@@ -145,7 +148,7 @@ fn a_probe_from_a_contacted_host_is_no_try_and_another_helper_follows() {
             };
             assert_ne!(last.replace(helper), Some(helper), "the same helper twice");
             asked.push(node.now);
-            node.probe((met, 5000).into(), nonce);
+            node.probe((is_contacted, 5000).into(), nonce);
         }
     }
     assert!(asked[4] < at(5) && asked[13] < at(7 * 60), "{asked:?}");
@@ -178,7 +181,7 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.machine.reachable().count(), 1);
 }
 
-fn presumed(called_by: &[&str]) -> Node {
+fn assumed_reachable(called_by: &[&str]) -> Node {
     let mut node = Node::with(ReachabilityConfig::default(), Scope::Any, true, 0);
     node.feed(Event::Addresses(vec![socket("192.168.1.7:4001"), socket(US)]));
     for caller in called_by {
@@ -189,7 +192,7 @@ fn presumed(called_by: &[&str]) -> Node {
 
 #[test]
 fn a_connection_to_the_internet_ends_presumed_reachability() {
-    let mut node = presumed(&["192.168.1.8:4001"]);
+    let mut node = assumed_reachable(&["192.168.1.8:4001"]);
     node.feed(Event::Dialled {
         to: [192, 168, 1, 8].into(),
     });
@@ -225,7 +228,7 @@ fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
     for n in 1..4 {
         node.call(SocketAddr::from(([192, 168, 1, 10 + n], 9)));
     }
-    node.run(at(61), SHUT);
+    node.run(at(61), FILTERED);
     assert_eq!(node.machine.role(), Role::Server);
     let out = node.feed(Event::Dialled {
         to: [20, 9, 0, 1].into(),
@@ -239,7 +242,7 @@ fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
 
 #[test]
 fn a_first_node_with_unsolicited_connections_stays_a_server_until_disproved() {
-    let mut node = presumed(&["40.1.0.1:9"]);
+    let mut node = assumed_reachable(&["40.1.0.1:9"]);
     assert_eq!(
         node.feed(Event::Dialled {
             to: [20, 9, 0, 1].into()
@@ -251,7 +254,7 @@ fn a_first_node_with_unsolicited_connections_stays_a_server_until_disproved() {
         let ip = [20, n as u8, 0, 1].into();
         node.feed(Event::HelperKnown { helper: id(n), ip });
     }
-    node.run(at(60), SHUT);
+    node.run(at(60), FILTERED);
     assert_eq!(node.machine.role(), Role::Client);
 }
 
@@ -267,7 +270,7 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
                 asked.push(helper);
                 node.feed(Event::Answered {
                     nonce,
-                    passed_on: false,
+                    delegated: false,
                 });
             }
         }
@@ -282,7 +285,7 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
 }
 
 #[test]
-fn the_prospect_tells_a_joining_node_what_to_expect() {
+fn probe_progress_follows_the_checks() {
     let mut node = Node::new(0);
     assert_eq!(
         node.machine.probe_progress(at(0)),
@@ -298,7 +301,7 @@ fn the_prospect_tells_a_joining_node_what_to_expect() {
     assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Asked);
 
     let mut behind = Node::new(4);
-    behind.run(at(5), SHUT);
+    behind.run(at(5), FILTERED);
     assert_eq!(behind.machine.probe_progress(at(5)), ProbeProgress::Silent);
     let mut reached = Node::new(4);
     while reached.checks == 0 {

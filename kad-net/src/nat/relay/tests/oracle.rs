@@ -29,7 +29,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (peer(), peer()).prop_map(|(from, to)| Step::Open(from, to)),
         1 => peer().prop_map(Step::Gone),
         1 => peer().prop_map(Step::Release),
-        1 => (peer(), 0u64..12).prop_map(|(peer, leg)| Step::Move(peer, leg)),
+        1 => (peer(), 0u64..12).prop_map(|(peer, address)| Step::Move(peer, address)),
         20 => (0usize..8, 0usize..8, 1usize..1600)
             .prop_map(|(session, side, bytes)| Step::Forward { session, side: side % 5 % 3, bytes }),
         1 => (any::<u64>(), peer()).prop_map(|(session, from)| Step::Made { session, from }),
@@ -40,7 +40,7 @@ fn step() -> impl Strategy<Value = Step> {
 struct Known {
     id: SessionId,
     peers: [u64; 2],
-    legs: [SocketAddr; 2],
+    addresses: [SocketAddr; 2],
     began: u64,
     sent: Vec<(u64, usize, u64)>,
     open: bool,
@@ -49,9 +49,9 @@ struct Known {
 /// The connection of a peer comes from another address.
 fn moved(known: &mut [Known], peer: u64, to: u64) {
     for session in known {
-        for (end, own) in session.peers.iter().zip(&mut session.legs) {
+        for (end, own) in session.peers.iter().zip(&mut session.addresses) {
             if *end == peer {
-                *own = leg(to);
+                *own = address(to);
             }
         }
     }
@@ -72,50 +72,50 @@ proptest! {
         };
         let mut relay = relay(config.clone());
         let (mut millis, mut known, mut all): (u64, Vec<Known>, Vec<(u64, u64)>) = (0, Vec::new(), Vec::new());
-        let mut places = BTreeMap::new();
+        let mut reservations = BTreeMap::new();
         for (wait, step) in steps {
             millis += wait;
             let out = match step {
                 Step::Reserve(peer) => {
-                    places.insert(peer, leg(peer));
+                    reservations.insert(peer, address(peer));
                     moved(&mut known, peer, peer);
-                    tell(&mut relay, millis, reserve(id(peer), leg(peer)))
+                    tell(&mut relay, millis, reserve(id(peer), address(peer)))
                 }
                 Step::Open(from, to) => {
-                    places.entry(from).and_modify(|place| *place = leg(from));
+                    reservations.entry(from).and_modify(|reservation| *reservation = address(from));
                     moved(&mut known, from, from);
                     let out = tell(&mut relay, millis, opens(from, to));
                     for action in &out {
                         if let Action::Opened { session, .. } = *action {
-                            prop_assert!(from != to && places.contains_key(&to));
+                            prop_assert!(from != to && reservations.contains_key(&to));
                             prop_assert!(known.iter().all(|other| other.id != session));
-                            let legs = [leg(from), places[&to]];
+                            let addresses = [address(from), reservations[&to]];
                             let (peers, sent) = ([from, to], vec![]);
-                            known.push(Known { id: session, peers, legs, began: millis, sent, open: true });
+                            known.push(Known { id: session, peers, addresses, began: millis, sent, open: true });
                         }
                     }
                     out
                 }
                 Step::Gone(peer) => {
-                    places.remove(&peer);
+                    reservations.remove(&peer);
                     tell(&mut relay, millis, Event::Gone { peer: id(peer) })
                 }
                 Step::Release(peer) => {
-                    places.remove(&peer);
+                    reservations.remove(&peer);
                     let out = tell(&mut relay, millis, Event::Release { peer: id(peer) });
-                    let over = |action: &Action| matches!(action, Action::Closed { why: End::Time | End::Bytes, .. });
+                    let over = |action: &Action| matches!(action, Action::Closed { why: CloseReason::Time | CloseReason::Bytes, .. });
                     prop_assert!(out.iter().all(over), "running sessions go on: {out:?}");
                     out
                 }
                 Step::Move(peer, to) => {
-                    places.entry(peer).and_modify(|place| *place = leg(to));
+                    reservations.entry(peer).and_modify(|reservation| *reservation = address(to));
                     moved(&mut known, peer, to);
-                    tell(&mut relay, millis, Event::Moved { peer: id(peer), leg: leg(to) })
+                    tell(&mut relay, millis, Event::Moved { peer: id(peer), address: address(to) })
                 }
                 Step::Made { session, from } => {
                     let before = (relay.stats().sessions, relay.stats().reservations);
-                    let verdict = relay.forward(at(millis), SessionId(session), leg(from), 100);
-                    prop_assert_eq!(verdict, Verdict::Drop(Reason::NoSession));
+                    let verdict = relay.forward(at(millis), SessionId(session), address(from), 100);
+                    prop_assert_eq!(verdict, Verdict::Drop(DropReason::NoSession));
                     prop_assert_eq!(before, (relay.stats().sessions, relay.stats().reservations));
                     vec![]
                 }
@@ -124,7 +124,7 @@ proptest! {
                     let count = known.len().min(3);
                     let Some(session) = known.iter_mut().rev().nth(session % count.max(1)) else { continue };
                     let side = Some(side).filter(|side| *side < 2);
-                    let from = side.map_or_else(|| leg(99), |side| session.legs[side]);
+                    let from = side.map_or_else(|| address(99), |side| session.addresses[side]);
                     let verdict = relay.forward(at(millis), session.id, from, bytes);
                     let sum = |list: &mut dyn Iterator<Item = u64>| list.sum::<u64>();
                     // Every window that ends now.
@@ -141,7 +141,7 @@ proptest! {
                             && millis < session.began + 60_000
                             && used + bytes as u64 <= config.session_bytes
                             && fits(&own, config.session_rate)
-                            && fits(&all, config.rate) => Some((side, session.legs[1 - side])),
+                            && fits(&all, config.rate) => Some((side, session.addresses[1 - side])),
                         _ => None,
                     };
                     match (verdict, expected) {
@@ -150,7 +150,7 @@ proptest! {
                             session.sent.push((millis, side, bytes as u64));
                             all.push((millis, bytes as u64));
                         }
-                        (Verdict::Drop(Reason::Spent), None) => session.open &= side.is_none() || bytes > MAX_DATAGRAM,
+                        (Verdict::Drop(DropReason::Exhausted), None) => session.open &= side.is_none() || bytes > MAX_DATAGRAM,
                         (Verdict::Drop(_), None) => {}
                         (verdict, expected) => prop_assert!(false, "{verdict:?}, not {expected:?}"),
                     }
