@@ -26,6 +26,21 @@ const MARKER: &[u8; 8] = b"kad-card";
 /// The node is in server mode and may enter routing tables.
 const FLAG_SERVER: u8 = 1;
 
+/// NAT classes by their number on the wire. Other numbers mean an unknown class.
+const CLASSES: [NatClass; 3] = [
+    NatClass::Unknown,
+    NatClass::EndpointIndependent,
+    NatClass::EndpointDependent,
+];
+
+/// Kinds of candidates by their number on the wire. Candidates of other kinds are dropped.
+const KINDS: [CandidateKind; 4] = [
+    CandidateKind::Lan,
+    CandidateKind::Verified,
+    CandidateKind::Mapped,
+    CandidateKind::Observed,
+];
+
 /// The peer record of a node.
 ///
 /// The default has no addresses and means that the node cannot be reached.
@@ -74,9 +89,9 @@ impl<A: EncodeAddress> PeerRecord<A> {
         write_candidates(&mut part, self.class, &self.candidates)?;
         let relays = &self.relays[..self.relays.len().min(MAX_RESERVED)];
         part.count(relays.len())?;
-        relays
-            .iter()
-            .try_for_each(|relay| write_contact(&mut part, relay))?;
+        for relay in relays {
+            write_contact(&mut part, relay)?;
+        }
         Ok(part.finish()?.into())
     }
 
@@ -125,10 +140,10 @@ pub(super) fn write_candidates(
     class: NatClass,
     candidates: &[Candidate],
 ) -> Result<(), EncodeError> {
-    body.value(&class_to_number(class))?;
+    body.value(&number_of(class, &CLASSES).unwrap_or(0))?;
     let direct = candidates
         .iter()
-        .filter_map(|candidate| Some((kind_to_number(candidate.kind)?, candidate.address)));
+        .filter_map(|candidate| Some((number_of(candidate.kind, &KINDS)?, candidate.address)));
     let direct: Vec<(u8, SocketAddr)> = direct.take(MAX_CANDIDATES).collect();
     body.count(direct.len())?;
     for (kind, address) in direct {
@@ -143,61 +158,28 @@ pub(super) fn read_candidates(
     body: &mut BodyReader<'_>,
     scope: Scope,
 ) -> Result<(NatClass, Vec<Candidate>), DecodeError> {
-    let class = class_from_number(body.value()?);
+    let class = CLASSES.get(usize::from(body.value::<u8>()?));
     let mut candidates = Vec::new();
     for _ in 0..body.count("candidates", MAX_CANDIDATES, 1 + SMALLEST_SOCKET)? {
-        let kind = kind_from_number(body.value()?);
-        let address = read_socket(body)?;
-        candidates.extend(
-            kind.map(|kind| Candidate { address, kind })
-                .filter(|candidate| is_possible(candidate, scope)),
-        );
+        let (number, address) = (body.value::<u8>()?, read_socket(body)?);
+        let Some(&kind) = KINDS.get(usize::from(number)) else {
+            continue;
+        };
+        let scope = if kind == CandidateKind::Lan {
+            Scope::Any
+        } else {
+            scope
+        };
+        if scope.admits(address) {
+            candidates.push(Candidate { address, kind });
+        }
     }
-    Ok((class, candidates))
+    Ok((class.copied().unwrap_or_default(), candidates))
 }
 
-fn is_possible(candidate: &Candidate, scope: Scope) -> bool {
-    match candidate.kind {
-        CandidateKind::Lan => Scope::Any.admits(candidate.address),
-        _ => scope.admits(candidate.address),
-    }
-}
-
-const fn class_to_number(class: NatClass) -> u8 {
-    match class {
-        NatClass::Unknown => 0,
-        NatClass::EndpointIndependent => 1,
-        NatClass::EndpointDependent => 2,
-    }
-}
-
-/// An unknown number counts as an unknown class.
-const fn class_from_number(number: u8) -> NatClass {
-    match number {
-        1 => NatClass::EndpointIndependent,
-        2 => NatClass::EndpointDependent,
-        _ => NatClass::Unknown,
-    }
-}
-
-const fn kind_to_number(kind: CandidateKind) -> Option<u8> {
-    match kind {
-        CandidateKind::Lan => Some(0),
-        CandidateKind::Verified => Some(1),
-        CandidateKind::Mapped => Some(2),
-        CandidateKind::Observed => Some(3),
-        CandidateKind::Relayed => None,
-    }
-}
-
-const fn kind_from_number(number: u8) -> Option<CandidateKind> {
-    match number {
-        0 => Some(CandidateKind::Lan),
-        1 => Some(CandidateKind::Verified),
-        2 => Some(CandidateKind::Mapped),
-        3 => Some(CandidateKind::Observed),
-        _ => None,
-    }
+fn number_of<T: PartialEq>(value: T, table: &[T]) -> Option<u8> {
+    let index = table.iter().position(|entry| *entry == value)?;
+    index.try_into().ok()
 }
 
 #[cfg(test)]

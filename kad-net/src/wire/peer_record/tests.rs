@@ -139,7 +139,7 @@ proptest! {
     fn peer_records_round_trip(
         candidates in prop::collection::vec((0usize..4, any::<SocketAddr>()), 0..=MAX_CANDIDATES),
         relays in prop::collection::vec((any::<[u8; ID_BYTES]>(), any::<SocketAddr>()), 0..=MAX_RESERVED),
-        class in 0u8..3,
+        class in 0usize..3,
         is_server: bool,
     ) {
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
@@ -149,7 +149,7 @@ proptest! {
             .filter(|candidate| Scope::Any.admits(candidate.address))
             .collect();
         let relays = relays.into_iter().map(|(id, address)| Contact::new(NodeId::from_bytes(id), canonical(address)));
-        let peer_record = PeerRecord { candidates, class: class_from_number(class), relays: relays.collect(), is_server };
+        let peer_record = PeerRecord { candidates, class: CLASSES[class], relays: relays.collect(), is_server };
         prop_assert_eq!(PeerRecord::decode(&peer_record.encode().unwrap(), Scope::Any), Ok(peer_record));
     }
 

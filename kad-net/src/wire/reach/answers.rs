@@ -25,11 +25,13 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
             observed,
             is_server,
             relays,
-            ..
+            also,
         } => {
             write_socket(&mut body, *observed)?;
-            body.value(&u8::from(*is_server))?;
-            body.value(&u8::from(*relays))?;
+            body.value(&[u8::from(*is_server), u8::from(*relays)])?;
+            if let Some(also) = also {
+                return body.finish_with(Some((EXTENSION_ALSO, &write_also(*also)?)));
+            }
         }
         ReachAnswer::Done => {}
         ReachAnswer::Reserved { lifetime, limits } => {
@@ -50,14 +52,9 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
         }
         ReachAnswer::Meet { wait } => write_wait(&mut body, *wait)?,
         ReachAnswer::Candidates { class, candidates } => write_candidates(&mut body, *class, candidates)?,
-        ReachAnswer::Refused(why) => body.value(&why.number())?,
+        ReachAnswer::Refused(why) => body.value(&(*why as u8))?,
     }
-    match answer {
-        ReachAnswer::Hello { also: Some(also), .. } => {
-            body.finish_with(Some((EXTENSION_ALSO, &write_also(*also)?)))
-        }
-        _ => body.finish(),
-    }
+    body.finish()
 }
 
 pub(super) fn read(

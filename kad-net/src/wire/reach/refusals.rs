@@ -2,67 +2,50 @@
 
 use crate::wire::DecodeError;
 
-/// Why a node refuses a NAT traversal request.
+/// Why a node refuses a NAT traversal request. The discriminant is the number on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReachRefusal {
     /// The request is unknown, or the node does not offer this service.
     #[error("the peer does not support this request")]
-    Unsupported,
+    Unsupported = 0,
     /// The request could not be decoded.
     #[error("the peer could not decode the request")]
-    Malformed,
+    Malformed = 1,
     /// A rate limit is reached; a later request may succeed.
     #[error("the peer is busy")]
-    Busy,
+    Busy = 2,
     /// The request has fewer bytes than the packets that it would cause.
     #[error("the request is too small")]
-    TooSmall,
+    TooSmall = 3,
     /// The address is not on the sender's host, or must not be probed.
     #[error("the peer does not send to this address")]
-    BadAddress,
+    BadAddress = 4,
     /// No node is available to send the probe.
     #[error("the peer knows no node that could send the probe")]
-    NoTarget,
+    NoTarget = 5,
     /// All reservations or sessions are in use.
     #[error("the relay is full")]
-    Full,
+    Full = 6,
     /// The sender is connected through a relay itself.
     #[error("a relay does not accept peers that use another relay")]
-    Relayed,
+    Relayed = 7,
     /// The requested peer or the sender has no reservation here.
     #[error("the peer has no reservation at this relay")]
-    NoReservation,
+    NoReservation = 8,
     /// A node cannot open a session with itself.
     #[error("a node cannot connect to itself")]
-    Same,
+    Same = 9,
     /// The sender has no such session.
     #[error("the session does not exist")]
-    NoSession,
+    NoSession = 10,
     /// The connection has another address than during its handshake. The sender has to connect again.
     #[error("the address of the connection has changed")]
-    AddressChanged,
+    AddressChanged = 11,
 }
 
 impl ReachRefusal {
-    pub(super) const fn number(self) -> u8 {
-        match self {
-            Self::Unsupported => 0,
-            Self::Malformed => 1,
-            Self::Busy => 2,
-            Self::TooSmall => 3,
-            Self::BadAddress => 4,
-            Self::NoTarget => 5,
-            Self::Full => 6,
-            Self::Relayed => 7,
-            Self::NoReservation => 8,
-            Self::Same => 9,
-            Self::NoSession => 10,
-            Self::AddressChanged => 11,
-        }
-    }
-
-    /// An unknown reason counts as permanent.
+    /// An unknown reason counts as [`Unsupported`](Self::Unsupported), which is permanent.
     pub(super) const fn of_number(number: u8) -> Self {
         match number {
             1 => Self::Malformed,

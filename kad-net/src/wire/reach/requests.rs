@@ -1,5 +1,7 @@
 //! Bodies of NAT traversal requests.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use kad_core::NodeId;
 
@@ -10,13 +12,10 @@ use super::{
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
-use crate::wire::{DecodeError, EncodeError, HEADER_BYTES, Scope};
+use crate::wire::{DecodeError, EncodeError, Scope};
 
-/// Enough for all requests except CANDIDATES.
-const SIZE_HINT: usize = 96;
-
-/// Bytes after the padding: the empty list of extensions.
-const BEHIND: usize = 1;
+/// Enough for all requests; the padded ones are the largest.
+const SIZE_HINT: usize = CHECK_BYTES;
 
 pub(super) const fn kind(request: &ReachRequest) -> u8 {
     match request {
@@ -36,48 +35,30 @@ pub(super) const fn kind(request: &ReachRequest) -> u8 {
 }
 
 pub(super) fn encode(request: &ReachRequest) -> Result<Bytes, EncodeError> {
-    match request {
-        ReachRequest::Check { address, nonce } => padded(kind::CHECK, *address, *nonce, CHECK_BYTES),
-        ReachRequest::DialBack { address, nonce } => {
-            padded(kind::DIAL_BACK, *address, *nonce, DIAL_BACK_BYTES)
-        }
-        _ => {
-            let mut body = BodyWriter::new(kind(request), 0, SIZE_HINT);
-            write(&mut body, request)?;
-            body.finish()
-        }
-    }
+    let mut frame = BodyWriter::new(kind(request), 0, SIZE_HINT);
+    write(&mut frame, request)?;
+    frame.finish()
 }
 
-/// Encodes a request that has to be as large as the packets that it causes.
-fn padded(
-    kind: u8,
-    address: std::net::SocketAddr,
-    nonce: [u8; 16],
+/// Writes a request that has to be as large as the packets that it causes: `size` bytes.
+fn write_padded(
+    body: &mut BodyWriter,
+    address: SocketAddr,
+    nonce: &[u8; 16],
     size: usize,
-) -> Result<Bytes, EncodeError> {
-    let mut part = BodyWriter::part();
-    write_socket(&mut part, address)?;
-    part.value(&nonce)?;
-    let part = part.into_part();
-    // The length prefix of the padding is one byte.
-    let rest = size.saturating_sub(HEADER_BYTES + part.len() + 1 + BEHIND);
-    let mut body = BodyWriter::new(kind, 0, size);
-    write_socket(&mut body, address)?;
-    body.value(&nonce)?;
-    body.bytes(&vec![0; rest])?;
-    body.finish()
+) -> Result<(), EncodeError> {
+    write_socket(body, address)?;
+    body.value(nonce)?;
+    // The length of the padding and the empty list of extensions take one byte each.
+    let padding = size.saturating_sub(body.written() + 2);
+    body.bytes(&vec![0; padding])
 }
 
 fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeError> {
     match request {
-        ReachRequest::Hello
-        | ReachRequest::Reserve
-        | ReachRequest::Keep
-        | ReachRequest::Release
-        // Written with their padding.
-        | ReachRequest::Check { .. }
-        | ReachRequest::DialBack { .. } => Ok(()),
+        ReachRequest::Hello | ReachRequest::Reserve | ReachRequest::Keep | ReachRequest::Release => Ok(()),
+        ReachRequest::Check { address, nonce } => write_padded(body, *address, nonce, CHECK_BYTES),
+        ReachRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
         ReachRequest::Open { to } => body.value(&to.to_bytes()),
         ReachRequest::Incoming {
             session,
