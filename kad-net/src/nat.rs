@@ -1,39 +1,37 @@
-//! NAT traversal as state machines without I/O: observed addresses, reachability, relay reservations, hole punching.
+//! NAT traversal as state machines without I/O.
 //!
-//! `agent` joins those that a node needs all the time; `peer/reachability/service.rs` and the simulator in `tests/sim`
-//! drive it. `peer/connect/` drives the rest. The tests run against simulated NATs.
+//! # How a node behind a NAT is reached
 //!
-//! ```text
-//!   HELLO ─► observation ─► candidates ─┐
-//!                 │                     ▼
-//!                 └─► reachability ─► role        dial_back (for others)
-//!                         │
-//!            a client ────┴─► reservations ─► at their relays: relay
-//!                                   │
-//!   two peers that connect: candidates ─► coordinator ─► punch ─► a direct path, or the relay stays
-//! ```
+//! Node B is behind a NAT, and node A knows only its id. R is any node in server mode. Words in capitals are
+//! [messages](crate::wire::reach).
 //!
-//! - [`agent`]: which peers to ask, which addresses to check, and the answers to other nodes.
-//! - [`observation`]: the addresses at which peers see this node, and the mapping behaviour of its NAT.
-//! - [`reachability`]: which of these addresses accept unsolicited packets, and so server or client mode (AutoNAT).
-//! - [`contacted`]: hosts that this node has sent packets to, whose dial-backs therefore prove nothing.
-//! - [`dial_back`]: reachability checks for other nodes, without reflection or amplification.
-//! - [`candidates`]: the order in which the addresses of a peer are dialled, and which of them may be punched.
-//! - [`coordinator`]: makes two peers begin hole punching at the same moment (DCUtR).
-//! - [`punch`]: one hole-punching attempt between two peers.
-//! - [`reservations`]: the relays at which a node in client mode holds reservations (Circuit Relay v2).
-//! - [`relay`]: limits on the traffic that this node forwards for others.
-//! - `model` (feature `nat-model`): simulated NATs, for tests and simulators.
+//! **B prepares**, from its start on. Its [`agent`] takes these steps:
 //!
-//! Like `kad_core::Kademlia`, each machine changes only in `handle(now, event, out)`, which never fails and appends
-//! actions to `out`; `poll_timeout` returns when `Event::Timeout` is due. None has a clock, a socket or a thread. The
-//! same seed and events give the same actions. Nonces and session ids come from a keyed hash of the seed: the seed
-//! must be secret, and one value does not reveal the next.
+//! 1. B asks some servers for the source address of its packets (HELLO). The answers give its public address and the
+//!    mapping behaviour of its NAT ([`observation`]).
+//! 2. B has that address probed (CHECK) by hosts to which it has sent nothing ([`contacted`]); servers do that in
+//!    [`dial_back`]. If the probes arrive, B enters server mode and is dialled directly. Otherwise it stays in client
+//!    mode ([`reachability`], as in AutoNAT).
+//! 3. In client mode, B holds [`reservations`] at up to three relays (RESERVE), and keeps its NAT open for them
+//!    (KEEP). `kad-node` publishes the relays and addresses in the DHT, as the [peer record](crate::peer_record) of B.
 //!
-//! Exceptions: [`candidates`] and [`coordinator`] are functions without a timer, and [`relay`] also decides on every
-//! datagram.
+//! **A connects**, after it has read the peer record. `peer/connect/` takes these steps:
 //!
-//! No machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
+//! 4. A dials the addresses of B, and at the same time opens a session at R (OPEN), which notifies B (INCOMING). R
+//!    forwards the packets of a QUIC connection between them, within limits ([`relay`], as in Circuit Relay v2).
+//! 5. A and B exchange their addresses over that connection (CANDIDATES), and each selects those that it may send to
+//!    ([`candidates`], as in ICE).
+//! 6. A asks R for a common start (MEET), and R sends it to B (GO; [`coordinator`], as in DCUtR).
+//! 7. Both send packets to each other at that moment, so that each NAT takes the other's for replies ([`punch`]). If
+//!    one arrives, they open a direct connection. Otherwise the relayed one stays in use.
+//!
+//! # Design
+//!
+//! Drivers pass events and the time to [`Agent`](agent::Agent) and [`Punch`](punch::Punch), carry out their actions,
+//! and pass `Timeout` when `poll_timeout` says so. The drivers are `peer/` over QUIC, and the simulator in `tests/sim`
+//! over the NATs of `model` (feature `nat-model`). The same seed and events give the same actions.
+//!
+//! No state machine trusts a single peer, sends more than it has received, or exceeds the limits in `docs/bounds.md`.
 
 pub mod agent;
 pub mod candidates;

@@ -7,9 +7,9 @@
 //!                                         └─► CHECK          dial_back ◄── CHECK, DIAL_BACK of other nodes
 //! ```
 //!
-//! It joins the state machines of [`nat`](super) as an ICE agent joins candidates and checks (RFC 8445). A driver
-//! passes events to [`Agent::handle`] and carries out the actions: `peer/reachability/service.rs` over QUIC, and the
-//! simulator in `tests/sim`.
+//! It joins the state machines of [`nat`](super) as an ICE agent joins candidates and checks (RFC 8445). `peers.rs`
+//! chooses the peers to ask, `addresses.rs` tracks the addresses of this node, `relays.rs` refreshes its reservations,
+//! and `relay_server.rs` relays for others.
 
 mod addresses;
 mod peers;
@@ -25,11 +25,11 @@ pub use self::addresses::LocalNetwork;
 use self::peers::AskedPeer;
 use self::relays::Refresh;
 use super::coordinator::Coordinator;
-use super::dial_back::{self, DialBack, Probe};
-use super::observation::{self, Family, Observations};
-use super::reachability::{self, ProbeProgress, Reachability, ReachabilityConfig, Role, RoleChoice};
-use super::relay::{self, Relay};
-use super::reservations::{self, Reservations};
+use super::dial_back::{DialBack, Probe};
+use super::observation::{Family, Observations};
+use super::reachability::{CheckRequest, ProbeProgress, Reachability, ReachabilityConfig, Role, RoleChoice};
+use super::relay::Relay;
+use super::reservations::Reservations;
 use crate::wire::Scope;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
@@ -119,7 +119,7 @@ pub enum Event {
     },
     /// The node has found no other member, so it is the first of its network.
     Alone,
-    /// A path has fallen silent, perhaps because the address of this node has changed: relays need a refresh.
+    /// A path is unresponsive, perhaps because the address of this node has changed: relays need a refresh.
     PathSuspected,
     /// The time returned by [`Agent::poll_timeout`] has come.
     Timeout,
@@ -214,10 +214,10 @@ pub struct Agent {
     asked: BTreeMap<NodeId, AskedPeer>,
     /// When the NAT mapping of a server needs a packet again.
     mapping_until: Instant,
-    /// The refreshes of all reservations.
+    /// One for each reservation.
     refreshes: BTreeMap<NodeId, Refresh>,
     /// Round-trip times of peers with a reservation or session here.
-    clients: BTreeMap<NodeId, Duration>,
+    client_rtts: BTreeMap<NodeId, Duration>,
     coordinator: Coordinator,
 }
 
@@ -239,35 +239,18 @@ impl Agent {
             asked: BTreeMap::new(),
             mapping_until: Instant::ZERO,
             refreshes: BTreeMap::new(),
-            clients: BTreeMap::new(),
+            client_rtts: BTreeMap::new(),
             coordinator: Coordinator::new(),
         };
-        // Without relays there are no actions.
-        agent.on_role(Instant::ZERO, &mut Vec::new());
+        agent.reservations.set_needed(agent.needs_relays());
         agent
     }
 
     /// Handles one event and appends the resulting actions to `out`. `relay` is the relay of this node, if it has one:
     /// the driver owns it, as it also forwards datagrams.
     pub fn handle(&mut self, now: Instant, relay: Option<&mut Relay>, event: Event, out: &mut Vec<Action>) {
-        match (&event, relay) {
-            (Event::Timeout, Some(relay)) => {
-                Self::account(now, relay, relay::Event::Timeout, out);
-            }
-            (&Event::ClientGone { peer }, Some(relay)) => {
-                Self::account(now, relay, relay::Event::Gone { peer }, out);
-            }
-            (
-                &Event::Answered {
-                    peer,
-                    request: ReachRequest::Incoming { session, .. },
-                    ref answer,
-                },
-                Some(relay),
-            ) if *answer != Ok(ReachAnswer::Done) => {
-                Self::account(now, relay, relay::Event::Close { session, peer }, out);
-            }
-            _ => {}
+        if let Some(relay) = relay {
+            relay_server::handle(now, relay, &event, out);
         }
         match event {
             Event::LocalNetwork(network) => self.on_local_network(now, network, out),
@@ -285,23 +268,19 @@ impl Agent {
                 from,
                 nonce,
                 is_unsolicited,
-            } => self.check(
-                now,
-                reachability::Event::Probed {
-                    from,
-                    nonce,
-                    is_unsolicited,
-                },
-                out,
-            ),
-            Event::Called { from, is_unsolicited } => {
-                self.check(now, reachability::Event::Called { from, is_unsolicited }, out);
+            } => {
+                self.reachability.on_probe(now, from.ip(), nonce, is_unsolicited);
             }
-            Event::Alone => self.check(now, reachability::Event::Alone, out),
+            Event::Called { from, is_unsolicited } => {
+                self.reachability
+                    .on_inbound_connection(now, from.ip(), is_unsolicited);
+            }
+            Event::Alone => self.reachability.assume_reachable(),
             Event::PathSuspected => self.refresh_now(now),
             Event::ClientGone { .. } => {}
             Event::Timeout => self.on_timeout(now, out),
         }
+        self.update_role(now, out);
     }
 
     /// When [`Event::Timeout`] is due.
@@ -335,15 +314,14 @@ impl Agent {
     /// Whether this node asks others. In a private network it assumes that it is reachable.
     #[must_use]
     pub fn asks(&self) -> bool {
-        let presumed = self.config.scope == Scope::Any && self.config.reachability.presume;
-        !self.config.quiet && (!presumed || self.role() == Role::Client)
+        !self.config.quiet && (!self.reachability.needs_no_proof() || self.role() == Role::Client)
     }
 
     /// Whether a check of reachability needs more servers. Then newly dialled ones are asked at once, as joining waits
     /// for the result.
     #[must_use]
     pub fn is_eager(&self) -> bool {
-        self.is_undecided() && self.asks() && self.lacks_servers()
+        self.is_undecided() && self.asks() && self.servers() < peers::WANTED_PEERS
     }
 
     /// Whether the choice of the mode waits for checks.
@@ -360,8 +338,8 @@ impl Agent {
         self.reachability.probe_progress(now)
     }
 
-    /// Answers a request of another node. INCOMING, GO and CANDIDATES are for the driver, and CLOSE of sessions that it
-    /// has itself. `bytes` is the size of the request.
+    /// Answers a request of another node. `bytes` is its size. The driver itself answers INCOMING, GO, CANDIDATES,
+    /// and CLOSE for sessions of which this node is an end.
     pub fn answer(
         &mut self,
         now: Instant,
@@ -371,11 +349,10 @@ impl Agent {
         bytes: usize,
         out: &mut Vec<Action>,
     ) -> Response {
-        let (peer, at) = (from.peer, from.at);
         let is_server = self.role() == Role::Server;
         let answer = match *request {
             ReachRequest::Check { address, nonce } if is_server => {
-                match self.dial_back.check(now, peer, at.ip(), address, bytes) {
+                match self.dial_back.check(now, from.peer, from.at.ip(), address, bytes) {
                     Ok(target) => {
                         let request = ReachRequest::DialBack { address, nonce };
                         return Response::AskTarget { target, request };
@@ -384,61 +361,67 @@ impl Agent {
                 }
             }
             ReachRequest::DialBack { address: to, nonce } if is_server => {
-                let accepted = self.dial_back.dial_back(now, peer, Probe { to, nonce }, bytes);
+                let accepted = self
+                    .dial_back
+                    .dial_back(now, from.peer, Probe { to, nonce }, bytes);
                 accepted.map(|()| ReachAnswer::Done)
             }
-            _ => self.answer_at_once(now, relay, from, request, out),
+            _ => match relay {
+                Some(relay) => self.answer_as_relay(now, relay, from, request, out),
+                None => self.answer_without_relay(from, request),
+            },
         };
         Response::Ready(answer.unwrap_or_else(ReachAnswer::Refused))
     }
 
-    fn answer_at_once(
-        &mut self,
-        now: Instant,
-        mut relay: Option<&mut Relay>,
+    fn answer_without_relay(
+        &self,
         from: &Connection,
         request: &ReachRequest,
-        out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
-        let (peer, address) = (from.peer, from.at);
-        // A peer with a reservation or session may have moved since its last request.
-        if let Some(relay) = relay.as_deref_mut()
-            && request.depends_on_address()
-            && relay.knows(peer)
-        {
-            Self::account(now, relay, relay::Event::Moved { peer, address }, out);
-        }
-        match (request, relay) {
-            (ReachRequest::Hello, relay) => {
-                let is_server = self.role() == Role::Server;
-                Ok(ReachAnswer::Hello {
-                    observed: address,
-                    is_server,
-                    relays: relay.is_some_and(|relay| self.relays_for_others(relay)),
-                    also: is_server.then(|| self.address_in_other_family(address)).flatten(),
-                })
-            }
-            (_, Some(relay)) => self.answer_as_relay(now, relay, from, request, out),
-            (ReachRequest::Release | ReachRequest::Close { .. }, None) => Ok(ReachAnswer::Done),
-            (ReachRequest::Keep | ReachRequest::Open { .. }, None) => Err(ReachRefusal::NoReservation),
-            (ReachRequest::Meet { .. }, None) => Err(ReachRefusal::NoSession),
+        match request {
+            ReachRequest::Hello => Ok(self.answer_hello(from, false)),
+            ReachRequest::Release | ReachRequest::Close { .. } => Ok(ReachAnswer::Done),
+            ReachRequest::Keep | ReachRequest::Open { .. } => Err(ReachRefusal::NoReservation),
+            ReachRequest::Meet { .. } => Err(ReachRefusal::NoSession),
             _ => Err(ReachRefusal::Unsupported),
+        }
+    }
+
+    fn answer_hello(&self, from: &Connection, relays: bool) -> ReachAnswer {
+        let is_server = self.role() == Role::Server;
+        ReachAnswer::Hello {
+            observed: from.at,
+            is_server,
+            relays,
+            also: self.address_in_other_family(from.at).filter(|_| is_server),
         }
     }
 
     fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
         let is_due = |due: Option<Instant>| due.is_some_and(|due| due <= now);
         if is_due(self.observations.poll_timeout()) {
-            self.observe(now, observation::Event::Timeout, out);
+            for change in self.observations.expire(now) {
+                self.on_observed_change(now, change, out);
+            }
         }
-        if is_due(self.reachability.poll_timeout()) {
-            self.check(now, reachability::Event::Timeout, out);
+        for CheckRequest {
+            helper,
+            address,
+            nonce,
+        } in self.reachability.on_timeout(now)
+        {
+            let request = ReachRequest::Check { address, nonce };
+            out.push(Action::Ask {
+                peer: helper,
+                request,
+            });
         }
-        if is_due(self.dial_back.poll_timeout()) {
-            self.dial_back(now, dial_back::Event::Timeout, out);
-        }
+        self.update_role(now, out);
+        out.extend(self.dial_back.due_probes(now).into_iter().map(Action::Probe));
         if is_due(self.reservations.poll_timeout()) {
-            self.reserve(now, reservations::Event::Timeout, out);
+            self.reservations.on_timeout(now);
+            self.update_reservations(now, out);
         }
         self.refresh_reservations(now, out);
         self.keep_alive(now, out);
@@ -455,14 +438,14 @@ impl Agent {
         match *request {
             ReachRequest::Hello => self.on_hello(now, peer, answer, out),
             ReachRequest::Check { nonce, .. } => {
-                let delegated = answer == Ok(ReachAnswer::Done);
-                self.check(now, reachability::Event::Answered { nonce, delegated }, out);
+                self.reachability
+                    .on_answer(now, nonce, answer == Ok(ReachAnswer::Done));
             }
-            // A target that does not probe is asked again later whether it is a server.
             ReachRequest::DialBack { .. }
                 if delegated(&answer) == ReachAnswer::Refused(ReachRefusal::NoTarget) =>
             {
-                self.on_target_failed(now, peer, out);
+                self.ask_again_soon(now, peer);
+                self.remove_server(peer);
             }
             ReachRequest::Reserve => self.on_reserve_answer(now, peer, answer, out),
             ReachRequest::Keep => self.on_refresh_answer(now, peer, answer, out),
@@ -470,58 +453,17 @@ impl Agent {
         }
     }
 
-    /// Passes an event to the observed addresses.
-    fn observe(&mut self, now: Instant, event: observation::Event, out: &mut Vec<Action>) {
-        let mut changes = Vec::new();
-        self.observations.handle(now, event, &mut changes);
-        for change in changes {
-            if let observation::Action::Moved(socket) = change {
-                tracing::debug!(?socket, "others see this node at another host than before");
-                out.push(Action::NetworkChanged);
-                self.check(now, reachability::Event::FamilyChanged(socket.family), out);
-                self.reserve(now, reservations::Event::NetworkChanged, out);
-                self.refresh_now(now);
-            }
-            self.update_addresses(now, out);
+    /// Changes the mode if the reachability checks say so, and makes or releases reservations accordingly.
+    fn update_role(&mut self, now: Instant, out: &mut Vec<Action>) {
+        if let Some(role) = self.reachability.update_role(now) {
+            out.push(Action::Role(role));
+            self.reservations.set_needed(self.needs_relays());
+            self.update_reservations(now, out);
         }
     }
 
-    /// Passes an event to the reachability checks.
-    fn check(&mut self, now: Instant, event: reachability::Event, out: &mut Vec<Action>) {
-        let mut actions = Vec::new();
-        self.reachability.handle(now, event, &mut actions);
-        for action in actions {
-            match action {
-                reachability::Action::Check {
-                    helper,
-                    address,
-                    nonce,
-                } => out.push(Action::Ask {
-                    peer: helper,
-                    request: ReachRequest::Check { address, nonce },
-                }),
-                reachability::Action::Proven { address, reachable } => {
-                    tracing::debug!(%address, reachable, "the reachability of this address has changed");
-                }
-                reachability::Action::Role(role) => {
-                    out.push(Action::Role(role));
-                    self.on_role(now, out);
-                }
-            }
-        }
-    }
-
-    /// Passes an event to the server of reachability checks.
-    fn dial_back(&mut self, now: Instant, event: dial_back::Event, out: &mut Vec<Action>) {
-        let mut probes = Vec::new();
-        self.dial_back.handle(now, event, &mut probes);
-        out.extend(probes.into_iter().map(Action::Probe));
-    }
-
-    /// Reservations are needed in client mode.
-    fn on_role(&mut self, now: Instant, out: &mut Vec<Action>) {
-        let needed = self.role() == Role::Client && !self.config.quiet;
-        self.reserve(now, reservations::Event::Needed(needed), out);
+    fn needs_relays(&self) -> bool {
+        self.role() == Role::Client && !self.config.quiet
     }
 }
 

@@ -1,8 +1,9 @@
 //! Candidate addresses of a peer (RFC 8445): their order, and which of them may be punched.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::prefix::host;
+use super::prefix::{canonical, host};
 use crate::wire::Scope;
 
 /// Candidates of one peer: three of each family and two in its local network. The rest is dropped.
@@ -35,7 +36,7 @@ pub struct Candidate {
     pub kind: CandidateKind,
 }
 
-/// Two peers, as a node sees them that is connected to both.
+/// This node and a peer, as the relay between them sees them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meeting {
     /// The address scope of the network.
@@ -55,25 +56,19 @@ impl Meeting {
     #[must_use]
     pub fn rank(&self, candidates: &[Candidate]) -> Vec<Candidate> {
         // Bounds the cost of sorting; honest peers never send this many.
-        let sane = candidates.iter().take(4 * MAX_CANDIDATES);
-        let canonical = |candidate: &Candidate| Candidate {
-            address: SocketAddr::new(candidate.address.ip().to_canonical(), candidate.address.port()),
-            ..*candidate
-        };
-        let mut ranked: Vec<_> = sane
-            .map(canonical)
+        let mut ranked: Vec<_> = (candidates.iter().take(4 * MAX_CANDIDATES))
+            .map(|&Candidate { address, kind }| Candidate {
+                address: canonical(address),
+                kind,
+            })
             .filter(|candidate| self.admits(candidate))
             .collect();
         ranked.sort_by_key(|candidate| {
             let late = candidate.kind == CandidateKind::Verified && candidate.address.is_ipv4();
             (candidate.kind, late, candidate.address)
         });
-        let mut seen = Vec::new();
-        ranked.retain(|candidate| {
-            let first = !seen.contains(&candidate.address);
-            seen.push(candidate.address);
-            first
-        });
+        let mut seen = BTreeSet::new();
+        ranked.retain(|candidate| seen.insert(candidate.address));
         ranked.truncate(MAX_CANDIDATES);
         ranked
     }

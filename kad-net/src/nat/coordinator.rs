@@ -11,6 +11,7 @@
 use kad_core::{Duration, Instant, NodeId};
 
 use super::rate_limit::RateLimiter;
+use crate::wire::reach::ReachRefusal;
 
 /// Introductions within [`ONCE_IN`]; more are refused. Fewer than the relay's sessions.
 const MAX_INTRODUCTIONS: usize = 120;
@@ -18,79 +19,47 @@ const MAX_INTRODUCTIONS: usize = 120;
 /// Least time between two introductions of one pair, longer than the 30 s for which routers remember an early packet.
 pub const ONCE_IN: Duration = Duration::from_secs(35);
 
-/// Introductions of one node within [`ONCE_IN`]: ten simultaneous visitors and a few retries.
+/// Introductions of one node within [`ONCE_IN`]: ten simultaneous connections and a few retries.
 const MAX_INTRODUCTIONS_OF_PEER: usize = 12;
 
 /// Longest wait before the first punch, which covers round trips that differ by up to 1 s.
 const LONGEST_WAIT: Duration = Duration::from_millis(500);
 
-/// One of the two peers, as the coordinator sees it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Party {
-    /// Its authenticated id.
-    pub id: NodeId,
-    /// The round-trip time to it.
-    pub rtt: Duration,
-}
-
-/// Why two peers are not introduced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum IntroductionError {
-    /// Both ids are equal.
-    Same,
-    /// The pair was introduced recently, or a limit per node or in total is reached.
-    Busy,
-}
-
 /// Introduces peers to each other, within limits.
 #[derive(Debug)]
-pub struct Coordinator {
+pub(super) struct Coordinator {
     pairs: RateLimiter<[NodeId; 2]>,
-    /// Two entries for each introduction.
-    parties: RateLimiter<NodeId>,
-}
-
-impl Default for Coordinator {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl Coordinator {
-    /// A coordinator without introductions.
-    #[must_use]
-    pub const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self {
             pairs: RateLimiter::new(ONCE_IN, MAX_INTRODUCTIONS),
-            parties: RateLimiter::new(ONCE_IN, 2 * MAX_INTRODUCTIONS),
         }
     }
 
-    /// Returns how long each of the two waits before its first punch. Both have to be notified at once.
-    ///
-    /// # Errors
-    /// If a limit is reached or both ids are equal. Nothing has changed then, and only the requesting peer needs an
-    /// answer.
-    pub fn introduce(
+    /// Takes the id and round-trip time of two peers, and returns how long each waits before its first punch. Both have
+    /// to be notified at once. A refusal changes nothing.
+    pub(super) fn introduce(
         &mut self,
         now: Instant,
-        one: Party,
-        other: Party,
-    ) -> Result<[Duration; 2], IntroductionError> {
-        if one.id == other.id {
-            return Err(IntroductionError::Same);
+        (one, one_rtt): (NodeId, Duration),
+        (other, other_rtt): (NodeId, Duration),
+    ) -> Result<[Duration; 2], ReachRefusal> {
+        if one == other {
+            return Err(ReachRefusal::Same);
         }
-        let pair = [one.id.min(other.id), one.id.max(other.id)];
-        let has_time = |id: &NodeId| self.parties.has(now, id, MAX_INTRODUCTIONS_OF_PEER);
-        if !self.pairs.has(now, &pair, 1) || !pair.iter().all(has_time) {
-            return Err(IntroductionError::Busy);
+        let pair = [one.min(other), one.max(other)];
+        let is_allowed = |id| {
+            self.pairs
+                .allows(now, MAX_INTRODUCTIONS_OF_PEER, |it| it.contains(id))
+        };
+        if !self.pairs.allows(now, 1, |it| *it == pair) || !pair.iter().all(is_allowed) {
+            return Err(ReachRefusal::Busy);
         }
         self.pairs.take(now, pair);
-        self.parties.take(now, one.id);
-        self.parties.take(now, other.id);
-        let longest = one.rtt.max(other.rtt);
-        Ok([one, other].map(|party| ((longest - party.rtt) / 2).min(LONGEST_WAIT)))
+        let longest = one_rtt.max(other_rtt);
+        Ok([one_rtt, other_rtt].map(|rtt| ((longest - rtt) / 2).min(LONGEST_WAIT)))
     }
 }
 
@@ -100,11 +69,8 @@ mod tests {
 
     use super::*;
 
-    fn party(n: u64, millis: u64) -> Party {
-        Party {
-            id: NodeId::from_limbs([n, 0, 0, 0]),
-            rtt: Duration::from_millis(millis),
-        }
+    fn party(n: u64, millis: u64) -> (NodeId, Duration) {
+        (NodeId::from_limbs([n, 0, 0, 0]), Duration::from_millis(millis))
     }
 
     fn at(secs: u64) -> Instant {
@@ -146,7 +112,7 @@ mod tests {
         assert_eq!(meetings, [0, 35, 70, 105, 140, 175]);
         assert_eq!(
             coordinator.introduce(at(500), victim, victim),
-            Err(IntroductionError::Same)
+            Err(ReachRefusal::Same)
         );
     }
 

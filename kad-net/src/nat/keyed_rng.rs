@@ -10,7 +10,7 @@ pub(super) struct KeyedRng {
 }
 
 impl KeyedRng {
-    /// Machines with the same seed draw different numbers if `purpose` differs.
+    /// Generators with the same seed give different numbers if `purpose` differs.
     pub(super) fn new(seed: &[u8; 32], purpose: &str) -> Self {
         Self {
             key: blake3::derive_key(purpose, seed),
@@ -18,27 +18,24 @@ impl KeyedRng {
         }
     }
 
-    fn next(&mut self) -> [u8; 32] {
+    fn bytes<const N: usize>(&mut self) -> [u8; N] {
         self.count += 1;
-        *blake3::keyed_hash(&self.key, &self.count.to_be_bytes()).as_bytes()
+        let hash = blake3::keyed_hash(&self.key, &self.count.to_be_bytes());
+        std::array::from_fn(|index| hash.as_bytes()[index])
     }
 
     pub(super) fn nonce(&mut self) -> [u8; 16] {
-        let mut nonce = [0; 16];
-        nonce.copy_from_slice(&self.next()[..16]);
-        nonce
+        self.bytes()
     }
 
     pub(super) fn next_u64(&mut self) -> u64 {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&self.next()[..8]);
-        u64::from_be_bytes(bytes)
+        u64::from_be_bytes(self.bytes())
     }
 
     /// A random index below `of`; `None` if `of` is 0.
     pub(super) fn pick(&mut self, of: usize) -> Option<usize> {
         // `of` is small, so the bias of the remainder does not matter.
-        self.next_u64().checked_rem(of as u64).map(|place| place as usize)
+        self.next_u64().checked_rem(of as u64).map(|index| index as usize)
     }
 
     /// Adds up to an eighth at random, so that timers that start together do not fire together.
@@ -51,7 +48,7 @@ impl KeyedRng {
 /// Leaves out the key.
 impl std::fmt::Debug for KeyedRng {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Draws")
+        f.debug_struct("KeyedRng")
             .field("count", &self.count)
             .finish_non_exhaustive()
     }

@@ -83,10 +83,14 @@ impl Kind {
         }
     }
 
-    /// Whether unsolicited packets occupy its ports.
+    /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
     #[must_use]
-    pub const fn leaks(self) -> bool {
-        matches!(self, Self::Leaky)
+    pub const fn admits_unsolicited(self, is_forwarded: bool) -> bool {
+        match self.filtering() {
+            Filtering::None | Filtering::EndpointIndependent => true,
+            Filtering::AddressDependent | Filtering::AddressAndPortDependent => is_forwarded,
+            Filtering::All => false,
+        }
     }
 
     /// The class that observations yield.
@@ -109,37 +113,22 @@ pub struct Nat {
     forwarded: bool,
     flows: Flows,
     unsolicited: UnsolicitedSenders,
-    /// Number of the external port given last, for endpoint-dependent mapping.
+    /// Offset of the external port that was assigned last, for endpoint-dependent mapping.
     port_offset: u16,
 }
 
 impl Nat {
     /// A NAT without flows, with this external address.
     #[must_use]
-    pub const fn new(kind: Kind, ip: Ipv4Addr) -> Self {
+    pub fn new(kind: Kind, ip: Ipv4Addr) -> Self {
         Self {
             kind,
             ip,
             forwarded: false,
-            flows: Flows::new(),
-            unsolicited: UnsolicitedSenders::new(),
+            flows: Flows::default(),
+            unsolicited: UnsolicitedSenders::default(),
             port_offset: 0,
         }
-    }
-
-    /// The same for another socket of the host. With endpoint-dependent mapping, `number` sets where its ports begin,
-    /// so that two sockets do not share one.
-    #[must_use]
-    pub const fn beside(kind: Kind, ip: Ipv4Addr, number: u16) -> Self {
-        let mut nat = Self::new(kind, ip);
-        nat.port_offset = number;
-        nat
-    }
-
-    /// Its type.
-    #[must_use]
-    pub const fn kind(&self) -> Kind {
-        self.kind
     }
 
     /// Its external address.
@@ -151,16 +140,6 @@ impl Nat {
     /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these packets as well.
     pub const fn forward(&mut self, is_forwarded: bool) {
         self.forwarded = is_forwarded;
-    }
-
-    /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
-    #[must_use]
-    pub const fn admits_strangers(&self) -> bool {
-        match self.kind.filtering() {
-            Filtering::None | Filtering::EndpointIndependent => true,
-            Filtering::AddressDependent | Filtering::AddressAndPortDependent => self.forwarded,
-            Filtering::All => false,
-        }
     }
 
     /// The translated source address of a packet to `remote`; `None` if the packet is dropped.
@@ -188,7 +167,7 @@ impl Nat {
             self.flows.sent(now, from, port);
         } else if passes {
             self.flows.answered(now, from, port);
-        } else if self.kind.leaks() {
+        } else if self.kind == Kind::Leaky {
             self.unsolicited.note(now, from, port);
         }
         passes
@@ -198,12 +177,6 @@ impl Nat {
     #[must_use]
     pub fn port_towards(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
         self.flows.port(now, remote)
-    }
-
-    /// The class that observations yield.
-    #[must_use]
-    pub const fn class(&self) -> NatClass {
-        self.kind.class()
     }
 }
 

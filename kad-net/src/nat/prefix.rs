@@ -1,6 +1,6 @@
 //! Address groups: prefixes whose addresses belong to one host, one customer or one subnet.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::wire::Scope;
 
@@ -23,13 +23,17 @@ impl Family {
         }
     }
 
-    /// The other family.
     pub(crate) const fn other(self) -> Self {
         match self {
             Self::V4 => Self::V6,
             Self::V6 => Self::V4,
         }
     }
+}
+
+/// The same address, with an IPv4-mapped IPv6 address as IPv4.
+pub(super) const fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 fn masked(ip: IpAddr, v4_bits: u32, v6_bits: u32) -> IpAddr {

@@ -3,7 +3,7 @@
 //! ```text
 //!   Waiting ─ GO ─► Armed ─ wait is over ─► Punching ─ Connected ─► Direct ─ closed ─┐
 //!      ▲                                       │                                     │
-//!      └── the asking side, after silence ─── Silent ◄── nothing in 2.5 s ───────────┘
+//!      └── the asking side, after 35 s ────── Silent ◄── nothing in 2.5 s ───────────┘
 //! ```
 //!
 //! Both peers send small packets at the same time, so that each opens its own NAT before the other's packet arrives.
@@ -31,6 +31,7 @@ pub use self::events::{Action, Dialler, Event};
 use self::round::Round;
 use super::candidates::MAX_TARGETS;
 use super::observation::NatClass;
+use super::prefix::canonical;
 
 /// Punches that answer the first one received; the path is open in that direction.
 const REPLY_PUNCHES: usize = 3;
@@ -47,13 +48,13 @@ const ROUND_GAP: Duration = Duration::from_secs(35);
 /// How much earlier the side that does not ask may start again, as both sides stop at slightly different times.
 const GAP_TOLERANCE: Duration = Duration::from_secs(2);
 
-/// Pause after the last round.
+/// Pause after [`MAX_ROUNDS`] failed rounds.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// How long the asking side waits for the coordinator.
 const GO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Retry interval while the coordinator is busy. Nothing was sent, so a full silence is not necessary.
+/// Retry interval while the coordinator is busy. Nothing was sent, so [`ROUND_GAP`] does not apply.
 const BUSY_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Consecutive refusals after which another one counts as a failed round. A coordinator accepts each pair every 35 s
@@ -99,7 +100,7 @@ pub enum PunchImpossible {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// For the coordinator. Only the asking side has a timeout.
+    /// Waits for GO. Only the asking side has a timeout.
     Waiting {
         until: Option<Instant>,
     },
@@ -112,7 +113,8 @@ enum State {
     Silent {
         until: Instant,
     },
-    Direct,
+    /// The direct connection that this side dialled is in use.
+    Direct(Dialler),
 }
 
 /// Hole punching with one peer.
@@ -126,10 +128,6 @@ pub struct Punch {
     refusals: u32,
     /// When the last packet of this attempt was sent.
     last_sent: Option<Instant>,
-    /// Open direct connections: the one dialled by this node, and the one dialled by the peer.
-    ours: bool,
-    theirs: bool,
-    untimely: u64,
 }
 
 impl Punch {
@@ -152,9 +150,6 @@ impl Punch {
             failed_rounds: 0,
             refusals: 0,
             last_sent: None,
-            ours: false,
-            theirs: false,
-            untimely: 0,
         })
     }
 
@@ -169,8 +164,12 @@ impl Punch {
                     round.is_peer_dialling = true;
                 }
             }
-            Event::Connected { by } => self.on_connected(by, out),
-            Event::Closed { by } => self.on_closed(now, by, out),
+            Event::Connected { by } => self.on_connected(by),
+            Event::Closed { by } => {
+                if self.state == State::Direct(by) {
+                    self.pause(now, ROUND_GAP);
+                }
+            }
             Event::NetworkChanged => self.on_network_change(now, out),
             Event::Timeout => self.on_timeout(now, out),
         }
@@ -184,20 +183,23 @@ impl Punch {
             State::Armed { at } => Some(at),
             State::Punching(round) => Some(round.next()),
             State::Silent { until } => self.setup.asks.then_some(until),
-            State::Direct => None,
+            State::Direct(_) => None,
         }
     }
 
     /// Whether a direct connection is open.
     #[must_use]
     pub const fn is_direct(&self) -> bool {
-        self.ours || self.theirs
+        self.direct().is_some()
     }
 
-    /// Ignored events: at the wrong time, or from another host than the peer's.
+    /// The side that dialled the direct connection in use.
     #[must_use]
-    pub const fn untimely(&self) -> u64 {
-        self.untimely
+    pub const fn direct(&self) -> Option<Dialler> {
+        match self.state {
+            State::Direct(by) => Some(by),
+            _ => None,
+        }
     }
 
     /// The side whose connection stays if both dialled.
@@ -214,15 +216,13 @@ impl Punch {
             State::Waiting { .. } => true,
             // The asking side leaves this state before it asks.
             State::Silent { until } => !self.setup.asks && now + GAP_TOLERANCE >= until,
-            State::Armed { .. } | State::Punching(_) | State::Direct => false,
+            State::Armed { .. } | State::Punching(_) | State::Direct(_) => false,
         };
         if ready {
             self.refusals = 0;
             self.state = State::Armed {
                 at: now + wait.min(LONGEST_WAIT),
             };
-        } else {
-            self.untimely += 1;
         }
     }
 
@@ -239,23 +239,18 @@ impl Punch {
     }
 
     fn on_punch(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
-        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        let from = canonical(from);
         // The peer may choose the port, never the host.
-        let may_be_peer = self.setup.targets.iter().any(|target| target.ip() == from.ip());
+        if !self.setup.targets.iter().any(|target| target.ip() == from.ip()) {
+            return;
+        }
         let mut round = match self.state {
             State::Punching(round) => round,
             // The punch came through before this node sent one, so an answer will too.
             State::Waiting { .. } | State::Armed { .. } => Round::new(now),
             // Between rounds nothing is sent, and a connection needs no punches.
-            State::Silent { .. } | State::Direct => {
-                self.untimely += 1;
-                return;
-            }
+            State::Silent { .. } | State::Direct(_) => return,
         };
-        if !may_be_peer {
-            self.untimely += 1;
-            return;
-        }
         if round.received.is_none() {
             round.received = Some((from, now));
             out.extend([Action::Punch { to: from }; REPLY_PUNCHES]);
@@ -268,40 +263,11 @@ impl Punch {
         self.state = State::Punching(round);
     }
 
-    fn on_connected(&mut self, by: Dialler, out: &mut Vec<Action>) {
-        let preferred = self.preferred();
-        let (this, other) = match by {
-            Dialler::Us => (&mut self.ours, &mut self.theirs),
-            Dialler::Peer => (&mut self.theirs, &mut self.ours),
-        };
-        let other_by = match by {
-            Dialler::Us => Dialler::Peer,
-            Dialler::Peer => Dialler::Us,
-        };
-        // A newer connection of the same side replaces the older one, which the transport has closed.
-        if by != preferred && *other {
-            out.push(Action::Retire { by });
-            return;
-        }
-        *this = true;
-        out.push(Action::Use { by });
-        if *other {
-            *other = false;
-            out.push(Action::Retire { by: other_by });
-        }
-        self.failed_rounds = 0;
-        self.state = State::Direct;
-    }
-
-    fn on_closed(&mut self, now: Instant, by: Dialler, out: &mut Vec<Action>) {
-        let was_direct = self.is_direct();
-        match by {
-            Dialler::Us => self.ours = false,
-            Dialler::Peer => self.theirs = false,
-        }
-        if was_direct && !self.is_direct() {
-            out.push(Action::FallBack);
-            self.pause(now, ROUND_GAP);
+    /// A newer connection of the same side replaces the older one. The driver closes the connection that is not in use.
+    fn on_connected(&mut self, by: Dialler) {
+        if self.state != State::Direct(self.preferred()) {
+            self.failed_rounds = 0;
+            self.state = State::Direct(by);
         }
     }
 
@@ -332,18 +298,17 @@ impl Punch {
                     until: Some(now + GO_TIMEOUT),
                 };
             }
-            State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct => {}
+            State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct(_) => {}
         }
     }
 
     /// Sends due punches, and dials when it is time.
     fn continue_round(&mut self, now: Instant, mut round: Round, out: &mut Vec<Action>) {
         if round.is_due(now) {
-            let received = round.received.map(|(from, _)| from);
-            let targets = received
-                .as_ref()
-                .map_or(&self.setup.targets[..], std::slice::from_ref);
-            out.extend(targets.iter().map(|&to| Action::Punch { to }));
+            match round.received {
+                Some((to, _)) => out.push(Action::Punch { to }),
+                None => out.extend(self.setup.targets.iter().map(|&to| Action::Punch { to })),
+            }
             self.last_sent = Some(now);
             round.skip_to(now);
         }

@@ -1,4 +1,7 @@
-//! Rate limits: a number of grants within a sliding window, in total and per key.
+//! Exact rate limits: a log of the grants within a sliding window.
+//!
+//! A [`TokenBucket`](kad_core::TokenBucket) cannot replace it. A bucket that allows a burst of 12 and 12 per minute
+//! grants up to 23 in one minute, and these limits hold in every window. Callers also read which keys had grants.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,8 +12,7 @@ use super::candidates::is_local;
 use super::prefix::{host, subnet};
 use crate::wire::Scope;
 
-/// Counts the grants within a sliding window exactly. It never holds more entries than the total limit, so a peer
-/// that asks under many keys costs no more memory.
+/// It never holds more entries than the total limit, so a peer that asks under many keys costs no more memory.
 #[derive(Debug)]
 pub(crate) struct RateLimiter<K> {
     window: Duration,
@@ -18,7 +20,7 @@ pub(crate) struct RateLimiter<K> {
     granted: VecDeque<(Instant, K)>,
 }
 
-impl<K: PartialEq> RateLimiter<K> {
+impl<K> RateLimiter<K> {
     pub(crate) const fn new(window: Duration, total_limit: usize) -> Self {
         Self {
             window,
@@ -27,14 +29,10 @@ impl<K: PartialEq> RateLimiter<K> {
         }
     }
 
-    /// Whether `key`, which has a limit of `each`, may have one more grant.
-    pub(crate) fn has(&self, now: Instant, key: &K, each: usize) -> bool {
-        self.grants(now).count() < self.total_limit && self.grants(now).filter(|of| *of == key).count() < each
-    }
-
-    /// Whether a key that matches `is_like` had a grant within the window.
-    pub(crate) fn recent(&self, now: Instant, is_like: impl Fn(&K) -> bool) -> bool {
-        self.grants(now).any(is_like)
+    /// Whether another grant is within the total limit, and within `limit` for the keys that match.
+    pub(crate) fn allows(&self, now: Instant, limit: usize, matches: impl Fn(&K) -> bool) -> bool {
+        self.grants(now).count() < self.total_limit
+            && self.grants(now).filter(|key| matches(key)).count() < limit
     }
 
     /// The key of each grant within the window.
@@ -48,10 +46,8 @@ impl<K: PartialEq> RateLimiter<K> {
 
     /// Records a grant.
     pub(crate) fn take(&mut self, now: Instant, key: K) {
-        while self
-            .granted
-            .front()
-            .is_some_and(|(at, _)| now.since(*at) >= self.window || self.granted.len() >= self.total_limit)
+        while let Some((at, _)) = self.granted.front()
+            && (now.since(*at) >= self.window || self.granted.len() >= self.total_limit)
         {
             self.granted.pop_front();
         }
@@ -62,22 +58,16 @@ impl<K: PartialEq> RateLimiter<K> {
 /// Limits what others can make this node send to any one host, to its subnet, and in total.
 #[derive(Debug)]
 pub(crate) struct TargetLimiter {
-    hosts: RateLimiter<IpAddr>,
-    subnets: RateLimiter<IpAddr>,
+    /// Host and subnet of each destination.
+    sent: RateLimiter<(IpAddr, IpAddr)>,
     per_host: usize,
     per_subnet: usize,
 }
 
 impl TargetLimiter {
-    pub(crate) const fn new(
-        window: Duration,
-        per_host: usize,
-        per_subnet: usize,
-        total_limit: usize,
-    ) -> Self {
+    pub(crate) const fn new(window: Duration, per_host: usize, per_subnet: usize, total: usize) -> Self {
         Self {
-            hosts: RateLimiter::new(window, total_limit),
-            subnets: RateLimiter::new(window, total_limit),
+            sent: RateLimiter::new(window, total),
             per_host,
             per_subnet,
         }
@@ -91,13 +81,14 @@ impl TargetLimiter {
             false => subnet(to, scope),
         };
         let host = host(to);
-        let granted =
-            self.hosts.has(now, &host, self.per_host) && self.subnets.has(now, &subnet, self.per_subnet);
-        if granted {
-            self.hosts.take(now, host);
-            self.subnets.take(now, subnet);
+        let is_allowed = self.sent.allows(now, self.per_host, |(known, _)| *known == host)
+            && self
+                .sent
+                .allows(now, self.per_subnet, |(_, known)| *known == subnet);
+        if is_allowed {
+            self.sent.take(now, (host, subnet));
         }
-        granted
+        is_allowed
     }
 }
 
@@ -118,7 +109,7 @@ mod tests {
                 let now = Instant::from_micros(secs * 1_000_000);
                 let recent: Vec<_> = granted.iter().filter(|(at, _)| secs - at < 10).collect();
                 let expected = recent.len() < 6 && recent.iter().filter(|(_, of)| *of == key).count() < 3;
-                prop_assert_eq!(limiter.has(now, &key, 3), expected);
+                prop_assert_eq!(limiter.allows(now, 3, |of| *of == key), expected);
                 if expected {
                     limiter.take(now, key);
                     granted.push((secs, key));

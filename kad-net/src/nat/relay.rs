@@ -1,17 +1,16 @@
-//! Relays for other nodes: which datagrams are forwarded, and within which limits (Circuit Relay v2).
+//! The relay server: which datagrams this node forwards for others, and within which limits (Circuit Relay v2).
 //!
 //! A peer that cannot be dialled makes a *reservation* over its own connection, and others open *sessions* to it. A
-//! session has two ends (`addresses`), the addresses of two authenticated connections. Datagrams between them are forwarded
-//! one to one and unread.
+//! session has two ends, the addresses of two authenticated connections. Datagrams between them are forwarded one to
+//! one and unread.
 //!
 //! A relay is neither an amplifier nor an open proxy. A datagram creates no state: it is forwarded if its session
 //! exists and it comes from one of the two ends, and otherwise dropped without an answer. The address of an end changes
 //! only with the connection of the peer. Reservations, sessions, bytes and rates are limited. Datagrams over a limit
-//! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most gives
-//! one up to a newcomer whose group has fewer ([`first_to_leave`]).
+//! are dropped, never queued. When all reservations or all sessions are taken, the address group with the most loses
+//! one to a newcomer whose group has fewer ([`first_to_leave`]).
 
 mod config;
-mod events;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,9 +19,10 @@ use std::net::SocketAddr;
 use kad_core::{Duration, Instant, NodeId, Source, TokenBucket, first_to_leave, has_share};
 
 pub use self::config::RelayConfig;
-pub use self::events::{Action, CloseReason, DropReason, Event, Refusal, Verdict};
 use super::keyed_rng::KeyedRng;
+use super::prefix::canonical;
 use super::rate_limit::RateLimiter;
+use crate::wire::reach::ReachRefusal;
 
 /// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;
@@ -43,7 +43,6 @@ const MAX_OPENED_BY_PEER: usize = 20;
 /// Sessions that all others may open to one peer per minute, as each costs that peer a notification.
 const MAX_OPENED_TO_PEER: usize = 60;
 
-/// The window of these limits.
 const RATE_WINDOW: Duration = Duration::from_secs(60);
 
 /// Identifies a session on the wire. Random, so that others cannot guess it.
@@ -68,6 +67,44 @@ pub struct RelayStats {
     pub refused: u64,
 }
 
+/// Why a datagram is dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DropReason {
+    /// The session does not exist.
+    NoSession,
+    /// It comes from neither end.
+    UnknownSender,
+    /// It is empty or too large.
+    Size,
+    /// The session has reached its limit of time or bytes.
+    Exhausted,
+    /// The session sends too fast.
+    SessionRate,
+    /// All sessions together send too fast.
+    Rate,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CloseReason {
+    /// One end has closed the session.
+    Closed,
+    /// One end is disconnected.
+    Gone,
+    Time,
+    Bytes,
+    /// A session of an address group with fewer sessions has replaced it.
+    Evicted,
+}
+
+/// A session whose ends have to be notified that it is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ClosedSession {
+    pub(super) session: SessionId,
+    pub(super) peers: [NodeId; 2],
+    pub(super) why: CloseReason,
+}
+
 #[derive(Debug)]
 struct Reservation {
     address: SocketAddr,
@@ -81,19 +118,24 @@ struct Session {
     addresses: [SocketAddr; 2],
     until: Instant,
     last_used: Instant,
-    /// Bytes from each of them.
+    /// Bytes from each end.
     used: [u64; 2],
+    /// Whether one end has used up its bytes.
     is_exhausted: bool,
     bucket: TokenBucket,
 }
 
-/// The relay of a node.
+/// The relay of a node. The [`Agent`](super::agent::Agent) passes requests to it, and the driver datagrams.
+///
+/// Each request first ends expired reservations and sessions, however late the timer is.
 #[derive(Debug)]
 pub struct Relay {
     config: RelayConfig,
     rng: KeyedRng,
     reservations: BTreeMap<NodeId, Reservation>,
     sessions: BTreeMap<SessionId, Session>,
+    /// The agent takes them after each request.
+    closed: Vec<ClosedSession>,
     /// The peers of recent sessions, and the host that opened each.
     opened: RateLimiter<([NodeId; 2], Source)>,
     bucket: TokenBucket,
@@ -109,63 +151,32 @@ impl Relay {
             rng: KeyedRng::new(seed, "nautilus-kad 2026-11 relay sessions"),
             reservations: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            closed: Vec::new(),
             opened: RateLimiter::new(RATE_WINDOW, MAX_OPENED),
             stats: RelayStats::default(),
             config,
         }
     }
 
-    /// Handles one event and appends the actions to `out`: an answer, and one for each closed session.
-    pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        // Expired reservations and sessions end first, however late the timer is.
-        self.expire(now, out);
-        match event {
-            Event::Reserve {
-                peer,
-                address,
-                relayed,
-            } => self.on_reserve(now, peer, address, relayed, out),
-            // Sessions continue without the reservation, as they may carry connections without a better path.
-            Event::Release { peer } => drop(self.reservations.remove(&peer)),
-            Event::Gone { peer } => {
-                self.reservations.remove(&peer);
-                self.end(
-                    |_, session| session.peers.contains(&peer).then_some(CloseReason::Gone),
-                    out,
-                );
-            }
-            Event::Open {
-                peer,
-                address,
-                relayed,
-                to,
-            } => self.on_open(now, [peer, to], address, relayed, out),
-            Event::Close { session, peer } => {
-                let expires_at = |id, it: &Session| id == session && it.peers.contains(&peer);
-                self.end(
-                    |id, session| expires_at(id, session).then_some(CloseReason::Closed),
-                    out,
-                );
-            }
-            Event::Moved { peer, address } => self.on_move(peer, address, out),
-            Event::Timeout => {}
+    /// Returns the address to which a datagram is sent, once. Changes counters and budgets only.
+    ///
+    /// # Errors
+    /// If the datagram has to be dropped, without an answer.
+    pub fn forward(
+        &mut self,
+        now: Instant,
+        session: SessionId,
+        from: SocketAddr,
+        bytes: usize,
+    ) -> Result<SocketAddr, DropReason> {
+        let to = self.route(now, session, from, bytes);
+        if to.is_ok() {
+            self.stats.forwarded += 1;
+            self.stats.bytes += bytes as u64;
+        } else {
+            self.stats.dropped += 1;
         }
-    }
-
-    /// Decides about a datagram of a session. Changes counters and budgets only.
-    #[must_use]
-    pub fn forward(&mut self, now: Instant, session: SessionId, from: SocketAddr, bytes: usize) -> Verdict {
-        match self.judge(now, session, from, bytes) {
-            Ok(to) => {
-                self.stats.forwarded += 1;
-                self.stats.bytes += bytes as u64;
-                Verdict::Forward { to }
-            }
-            Err(reason) => {
-                self.stats.dropped += 1;
-                Verdict::Drop(reason)
-            }
-        }
+        to
     }
 
     /// When the next reservation or session expires.
@@ -177,43 +188,13 @@ impl Relay {
             .min()
     }
 
-    /// Whether a peer has a reservation.
-    #[must_use]
-    pub fn has_reservation(&self, peer: NodeId) -> bool {
-        self.reservations.contains_key(&peer)
-    }
-
-    /// The address of a peer with a reservation.
-    #[must_use]
-    pub fn address_of(&self, peer: NodeId) -> Option<SocketAddr> {
-        self.reservations
-            .get(&peer)
-            .map(|reservation| reservation.address)
-    }
-
-    /// The configuration.
-    #[must_use]
-    pub const fn config(&self) -> &RelayConfig {
-        &self.config
-    }
-
     /// Whether a peer has a reservation or a session, so that its connection has to stay open.
     #[must_use]
     pub fn knows(&self, peer: NodeId) -> bool {
-        self.has_reservation(peer)
-            || self
-                .sessions
-                .values()
-                .any(|session| session.peers.contains(&peer))
+        self.has_reservation(peer) || self.sessions.values().any(|it| it.peers.contains(&peer))
     }
 
-    /// The ends of a session: the peer that opened it, and the one with the reservation.
-    #[must_use]
-    pub fn between(&self, session: SessionId) -> Option<[NodeId; 2]> {
-        self.sessions.get(&session).map(|session| session.peers)
-    }
-
-    /// Its counters.
+    /// The counters.
     #[must_use]
     pub fn stats(&self) -> RelayStats {
         RelayStats {
@@ -223,7 +204,104 @@ impl Relay {
         }
     }
 
-    fn judge(
+    pub(super) const fn config(&self) -> &RelayConfig {
+        &self.config
+    }
+
+    pub(super) fn has_reservation(&self, peer: NodeId) -> bool {
+        self.reservations.contains_key(&peer)
+    }
+
+    /// The address of a peer with a reservation.
+    #[must_use]
+    pub fn address_of(&self, peer: NodeId) -> Option<SocketAddr> {
+        Some(self.reservations.get(&peer)?.address)
+    }
+
+    /// The peer that opened a session, and the one with the reservation.
+    pub(super) fn peers_of(&self, session: SessionId) -> Option<[NodeId; 2]> {
+        Some(self.sessions.get(&session)?.peers)
+    }
+
+    /// The sessions that were closed since the last call.
+    pub(super) fn take_closed(&mut self) -> Vec<ClosedSession> {
+        std::mem::take(&mut self.closed)
+    }
+
+    /// Grants or renews a reservation, and returns its lifetime. `address` and `is_relayed` describe the connection of
+    /// the peer.
+    pub(crate) fn reserve(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        address: SocketAddr,
+        is_relayed: bool,
+    ) -> Result<Duration, ReachRefusal> {
+        self.admit(now, peer, address, is_relayed)
+            .and_then(|address| self.add_reservation(now, peer, address))
+            .inspect_err(|_| self.stats.refused += 1)
+    }
+
+    /// Opens a session to the peer `to`, which has a reservation.
+    pub(crate) fn open(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        address: SocketAddr,
+        is_relayed: bool,
+        to: NodeId,
+    ) -> Result<SessionId, ReachRefusal> {
+        self.admit(now, peer, address, is_relayed)
+            .and_then(|address| self.add_session(now, [peer, to], address))
+            .inspect_err(|_| self.stats.refused += 1)
+    }
+
+    /// Ends a reservation. Its sessions continue, as they may carry connections without a better path.
+    pub(super) fn release(&mut self, now: Instant, peer: NodeId) {
+        self.expire(now);
+        self.reservations.remove(&peer);
+    }
+
+    /// Closes a session if `peer` is one of its ends.
+    pub(super) fn close(&mut self, now: Instant, session: SessionId, peer: NodeId) {
+        self.expire(now);
+        self.close_if(|id, it| (id == session && it.peers.contains(&peer)).then_some(CloseReason::Closed));
+    }
+
+    /// Ends the reservation and the sessions of a disconnected peer.
+    pub(super) fn remove_peer(&mut self, now: Instant, peer: NodeId) {
+        self.release(now, peer);
+        self.close_if(|_, session| session.peers.contains(&peer).then_some(CloseReason::Gone));
+    }
+
+    /// Records the validated address of a peer, which may have changed.
+    pub(super) fn update_address(&mut self, now: Instant, peer: NodeId, address: SocketAddr) {
+        self.expire(now);
+        let address = canonical(address);
+        if let Some(reservation) = self.reservations.get_mut(&peer) {
+            reservation.address = address;
+        }
+        for session in self.sessions.values_mut() {
+            for (end, old) in session.peers.iter().zip(&mut session.addresses) {
+                // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
+                if *end == peer && old.is_ipv4() == address.is_ipv4() {
+                    *old = address;
+                }
+            }
+        }
+        // With one address for both ends, the direction of a datagram is unknown.
+        self.close_if(|_, it| (it.addresses[0] == it.addresses[1]).then_some(CloseReason::Gone));
+    }
+
+    pub(super) fn expire(&mut self, now: Instant) {
+        self.reservations.retain(|_, reservation| now < reservation.until);
+        self.close_if(|_, session| match session.is_exhausted {
+            true => Some(CloseReason::Bytes),
+            false => (session.until <= now).then_some(CloseReason::Time),
+        });
+    }
+
+    fn route(
         &mut self,
         now: Instant,
         id: SessionId,
@@ -231,11 +309,8 @@ impl Relay {
         bytes: usize,
     ) -> Result<SocketAddr, DropReason> {
         let session = self.sessions.get_mut(&id).ok_or(DropReason::NoSession)?;
-        let side = session
-            .addresses
-            .iter()
-            .position(|address| *address == from)
-            .ok_or(DropReason::UnknownSender)?;
+        let side = session.addresses.iter().position(|address| *address == from);
+        let side = side.ok_or(DropReason::UnknownSender)?;
         if bytes == 0 || bytes > MAX_DATAGRAM {
             return Err(DropReason::Size);
         }
@@ -260,99 +335,56 @@ impl Relay {
         Ok(session.addresses[1 - side])
     }
 
-    fn on_reserve(
+    /// Refuses relayed peers, as a chain of relays would turn one datagram into several. Returns the address of others,
+    /// which may have another connection than before.
+    fn admit(
         &mut self,
         now: Instant,
         peer: NodeId,
         address: SocketAddr,
-        relayed: bool,
-        out: &mut Vec<Action>,
-    ) {
-        let address = canonical(address);
-        if relayed {
-            return self.refuse(peer, Refusal::Relayed, out);
+        is_relayed: bool,
+    ) -> Result<SocketAddr, ReachRefusal> {
+        if is_relayed {
+            self.expire(now);
+            return Err(ReachRefusal::Relayed);
         }
-        // It may have another connection than before.
-        self.on_move(peer, address, out);
-        let others = self.reservations.iter().filter(|(id, _)| **id != peer);
-        if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
-            let held = others.map(|(id, held)| (*id, Source::of_host(held.address.ip()), held.until));
-            let Some(leaver) = leaver(held, address) else {
-                return self.refuse(peer, Refusal::Full, out);
-            };
-            // It learns of it by its next refresh, and reserves elsewhere. Its sessions continue.
-            self.reservations.remove(&leaver);
-        }
-        let lifetime = self.config.reservation;
-        let until = now + lifetime;
-        self.reservations.insert(peer, Reservation { address, until });
-        out.push(Action::Reserved { peer, lifetime });
+        self.update_address(now, peer, address);
+        Ok(canonical(address))
     }
 
-    fn on_open(
+    fn add_reservation(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        address: SocketAddr,
+    ) -> Result<Duration, ReachRefusal> {
+        let others = self.reservations.iter().filter(|(id, _)| **id != peer);
+        if others.clone().count() >= self.config.reservations.min(MAX_RESERVATIONS) {
+            let evicted = choose_eviction(others.map(|(id, it)| (*id, it.address, it.until)), address)?;
+            // The peer notices at its next refresh, and reserves elsewhere. Its sessions continue.
+            self.reservations.remove(&evicted);
+        }
+        let until = now + self.config.reservation;
+        self.reservations.insert(peer, Reservation { address, until });
+        Ok(self.config.reservation)
+    }
+
+    fn add_session(
         &mut self,
         now: Instant,
         peers: [NodeId; 2],
         address: SocketAddr,
-        relayed: bool,
-        out: &mut Vec<Action>,
-    ) {
+    ) -> Result<SessionId, ReachRefusal> {
         let [peer, to] = peers;
-        if relayed {
-            return self.refuse(peer, Refusal::Relayed, out);
+        let other = self.address_of(to).ok_or(ReachRefusal::NoReservation)?;
+        if peer == to || address == other {
+            return Err(ReachRefusal::Same);
         }
-        self.on_move(peer, address, out);
-        match self.may_open(now, peer, address, to) {
-            Ok((other, leaver)) => {
-                self.end(|id, _| (Some(id) == leaver).then_some(CloseReason::Evicted), out);
-                self.open(now, peers, [address, other], out);
-            }
-            Err(why) => self.refuse(peer, why, out),
+        let host = Source::of_host(address.ip());
+        if !self.is_within_rates(now, peers, host) {
+            return Err(ReachRefusal::Busy);
         }
-    }
-
-    /// The address of the other end, and the session that gives way if all are taken.
-    fn may_open(
-        &self,
-        now: Instant,
-        peer: NodeId,
-        address: SocketAddr,
-        to: NodeId,
-    ) -> Result<(SocketAddr, Option<SessionId>), Refusal> {
-        let other = self.reservations.get(&to).ok_or(Refusal::NoReservation)?.address;
-        if peer == to || canonical(address) == other {
-            return Err(Refusal::Same);
-        }
-        let (recent, host) = (|| self.opened.grants(now), Source::of_host(address.ip()));
-        let to_target = recent().filter(|(peers, _)| peers[1] == to);
-        let granted = recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
-            && has_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
-            && has_share(recent().map(|(_, host)| *host), host, MAX_OPENED);
-        if !granted {
-            return Err(Refusal::RateLimited);
-        }
-        let count = |like: &dyn Fn(&Session) -> bool| self.sessions.values().filter(|it| like(it)).count();
-        let room = count(&|session| session.peers == [peer, to]) < self.config.sessions_per_pair
-            // Separate limits, so that sessions to a peer do not keep it from opening its own.
-            && count(&|session| session.peers[0] == peer) < self.config.sessions_per_opener;
-        if !room {
-            return Err(Refusal::Full);
-        }
-        let is_target_full = count(&|session| session.peers[1] == to) >= self.config.sessions_per_target;
-        if !is_target_full && self.sessions.len() < self.config.sessions.min(MAX_SESSIONS) {
-            return Ok((other, None));
-        }
-        let held = self
-            .sessions
-            .iter()
-            .filter(|(_, held)| !is_target_full || held.peers[1] == to);
-        let held = held.map(|(id, held)| (*id, Source::of_host(held.addresses[0].ip()), held.last_used));
-        leaver(held, address)
-            .map(|leaver| (other, Some(leaver)))
-            .ok_or(Refusal::Full)
-    }
-
-    fn open(&mut self, now: Instant, peers: [NodeId; 2], addresses: [SocketAddr; 2], out: &mut Vec<Action>) {
+        self.free_session_slot(peers, address)?;
         // An id in use is drawn about once in 2^56 times.
         let mut id = SessionId(self.rng.next_u64());
         while self.sessions.contains_key(&id) {
@@ -360,7 +392,7 @@ impl Relay {
         }
         let session = Session {
             peers,
-            addresses: addresses.map(canonical),
+            addresses: [address, other],
             until: now + self.config.session,
             last_used: now,
             used: [0; 2],
@@ -368,64 +400,55 @@ impl Relay {
             bucket: per_second(self.config.session_rate),
         };
         self.sessions.insert(id, session);
-        let [from, to] = peers;
-        self.opened.take(now, (peers, Source::of_host(addresses[0].ip())));
-        out.push(Action::Opened {
-            session: id,
-            from,
-            to,
-        });
+        self.opened.take(now, (peers, host));
+        Ok(id)
     }
 
-    fn on_move(&mut self, peer: NodeId, address: SocketAddr, out: &mut Vec<Action>) {
-        let address = canonical(address);
-        if let Some(reservation) = self.reservations.get_mut(&peer) {
-            reservation.address = address;
+    fn is_within_rates(&self, now: Instant, [peer, to]: [NodeId; 2], host: Source) -> bool {
+        let recent = || self.opened.grants(now);
+        let to_target = recent().filter(|(peers, _)| peers[1] == to);
+        recent().filter(|(peers, _)| peers[0] == peer).count() < MAX_OPENED_BY_PEER
+            && has_share(to_target.map(|(_, host)| *host), host, MAX_OPENED_TO_PEER)
+            && has_share(recent().map(|(_, host)| *host), host, MAX_OPENED)
+    }
+
+    /// Checks the limits on concurrent sessions, and evicts a session if the target or this relay is full.
+    fn free_session_slot(
+        &mut self,
+        [peer, to]: [NodeId; 2],
+        address: SocketAddr,
+    ) -> Result<(), ReachRefusal> {
+        let pairs = || self.sessions.values().map(|session| session.peers);
+        // Openers and targets have separate limits, so that sessions to a peer do not keep it from opening its own.
+        if pairs().filter(|pair| *pair == [peer, to]).count() >= self.config.sessions_per_pair
+            || pairs().filter(|pair| pair[0] == peer).count() >= self.config.sessions_per_opener
+        {
+            return Err(ReachRefusal::Full);
         }
-        for session in self.sessions.values_mut() {
-            for (end, own) in session.peers.iter().zip(&mut session.addresses) {
-                // An end exchanges datagrams with one address of this relay, so it cannot change its address family.
-                if *end == peer && own.is_ipv4() == address.is_ipv4() {
-                    *own = address;
-                }
-            }
+        let is_target_full = pairs().filter(|pair| pair[1] == to).count() >= self.config.sessions_per_target;
+        if is_target_full || self.sessions.len() >= self.config.sessions.min(MAX_SESSIONS) {
+            let entries = self
+                .sessions
+                .iter()
+                .filter(|(_, it)| !is_target_full || it.peers[1] == to);
+            let entries = entries.map(|(id, it)| (*id, it.addresses[0], it.last_used));
+            let evicted = choose_eviction(entries, address)?;
+            self.close_if(|id, _| (id == evicted).then_some(CloseReason::Evicted));
         }
-        // With one address for both ends, the direction of a datagram is unknown.
-        self.end(
-            |_, session| (session.addresses[0] == session.addresses[1]).then_some(CloseReason::Gone),
-            out,
-        );
+        Ok(())
     }
 
-    fn expire(&mut self, now: Instant, out: &mut Vec<Action>) {
-        self.reservations.retain(|_, reservation| now < reservation.until);
-        let over = |session: &Session| match session.is_exhausted {
-            true => Some(CloseReason::Bytes),
-            false => (session.until <= now).then_some(CloseReason::Time),
-        };
-        self.end(|_, session| over(session), out);
-    }
-
-    fn end(&mut self, over: impl Fn(SessionId, &Session) -> Option<CloseReason>, out: &mut Vec<Action>) {
-        self.sessions.retain(|&id, session| {
-            let end = over(id, session);
-            out.extend(end.map(|why| Action::Closed {
-                session: id,
-                between: session.peers,
-                why,
-            }));
-            end.is_none()
+    fn close_if(&mut self, reason: impl Fn(SessionId, &Session) -> Option<CloseReason>) {
+        self.sessions.retain(|&session, it| {
+            let (peers, why) = (it.peers, reason(session, it));
+            self.closed
+                .extend(why.map(|why| ClosedSession { session, peers, why }));
+            why.is_none()
         });
-    }
-
-    fn refuse(&mut self, peer: NodeId, why: Refusal, out: &mut Vec<Action>) {
-        self.stats.refused += 1;
-        out.push(Action::Refused { peer, why });
     }
 }
 
 impl Session {
-    /// At once if its bytes are used up.
     const fn expires_at(&self) -> Instant {
         if self.is_exhausted {
             Instant::ZERO
@@ -435,19 +458,16 @@ impl Session {
     }
 }
 
-/// Which of these gives way to a newcomer from this address, the longest idle first; `None` if no address group has more than
-/// that of the newcomer would have.
-fn leaver<T: Clone>(
-    held: impl Iterator<Item = (T, Source, Instant)> + Clone,
+/// The entry that a newcomer replaces: of the address group with the most entries, the one with the earliest time. The
+/// newcomer is refused if no group has more than its own would have.
+fn choose_eviction<T: Clone>(
+    entries: impl Iterator<Item = (T, SocketAddr, Instant)> + Clone,
     newcomer: SocketAddr,
-) -> Option<T> {
-    let held = held.map(|(held, source, until)| (Some(held), source, Reverse(until)));
+) -> Result<T, ReachRefusal> {
+    let entries = entries.map(|(id, address, time)| (Some(id), Source::of_host(address.ip()), Reverse(time)));
     let newcomer = (None, Source::of_host(newcomer.ip()), Reverse(Instant::ZERO));
-    first_to_leave(held.chain([newcomer])).flatten()
-}
-
-fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
+    let evicted = first_to_leave(entries.chain([newcomer])).flatten();
+    evicted.ok_or(ReachRefusal::Full)
 }
 
 /// A limit in bytes per second, with a burst of one second.

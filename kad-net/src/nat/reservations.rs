@@ -20,7 +20,6 @@ pub const MAX_RESERVED: usize = 3;
 /// Known relays. When full, the slowest one without a reservation is replaced.
 const MAX_RELAYS: usize = 32;
 
-/// Timeout of a reservation request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff after a relay refused or did not answer.
@@ -42,100 +41,32 @@ const LONGEST_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// At renewal, another relay replaces the current one if its round trip is shorter by this factor.
 const REPLACEMENT_RTT_FACTOR: u32 = 2;
 
-/// Inputs of [`Reservations`].
+/// A request to send to a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
-    /// Whether the node needs relays, which is so in [client mode](super::reachability::Role::Client).
-    Needed(bool),
-    /// A server with a direct connection to this node, or a new round-trip time of it.
-    RelayKnown {
-        /// Its id.
-        relay: NodeId,
-        /// Its address, to which the reservation connects. It does not change while there is a reservation.
-        at: SocketAddr,
-        /// Its address in the other IP family.
-        also: Option<SocketAddr>,
-        /// Round-trip time of the connection.
-        rtt: Duration,
-    },
-    /// The connection to a relay is closed, which ends its reservation.
-    RelayGone {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// A relay answered an [`Action::Reserve`].
-    Granted {
-        /// Its id.
-        relay: NodeId,
-        /// Lifetime of the reservation.
-        lifetime: Duration,
-    },
-    /// A relay is overloaded for the moment, or did not answer.
-    Busy {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// A relay refused.
-    Refused {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// Network interfaces changed: all backoffs end, as relays may accept the new address. Closed connections are
-    /// reported separately.
-    NetworkChanged,
-    /// The time returned by [`Reservations::poll_timeout`] has come.
-    Timeout,
-}
-
-/// Outputs of [`Reservations`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
-    /// Request or renew a reservation, and keep the connection alive from now on. The driver answers with
-    /// [`Event::Granted`], [`Event::Busy`] or [`Event::Refused`].
+pub(super) enum Request {
+    /// Its result is passed to [`Reservations::on_granted`], [`Reservations::on_busy`] or [`Reservations::on_refused`].
     Reserve {
-        /// The relay.
         relay: NodeId,
     },
-    /// Give up a reservation.
     Release {
-        /// The relay.
         relay: NodeId,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    Idle {
-        backoff_until: Instant,
-    },
-    Requested {
-        until: Instant,
-    },
-    Held {
-        renew_at: Instant,
-        expires_at: Instant,
-    },
-    /// Still valid while the renewal is in flight.
-    Renewing {
-        until: Instant,
-        expires_at: Instant,
-    },
-}
-
-impl State {
-    const fn is_held(self) -> bool {
-        matches!(self, Self::Held { .. } | Self::Renewing { .. })
-    }
-
-    const fn is_idle(self) -> bool {
-        matches!(self, Self::Idle { .. })
-    }
+    Idle { backoff_until: Instant },
+    Requested { until: Instant },
+    Held { renew_at: Instant, expires_at: Instant },
+    Renewing { until: Instant, expires_at: Instant },
 }
 
 #[derive(Debug)]
 struct Relay {
     id: NodeId,
+    /// The address to which the reservation connects. It does not change while there is a reservation.
     at: SocketAddr,
+    /// Its address in the other family.
     also: Option<SocketAddr>,
     subnet: IpAddr,
     rtt: Duration,
@@ -144,66 +75,75 @@ struct Relay {
     busy: u32,
 }
 
-/// The reservations of a node.
+impl Relay {
+    const fn family(&self) -> Family {
+        Family::of(self.subnet)
+    }
+
+    /// A reservation stays valid while its renewal is in flight.
+    const fn is_held(&self) -> bool {
+        matches!(self.state, State::Held { .. } | State::Renewing { .. })
+    }
+
+    const fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle { .. })
+    }
+
+    /// Whether it is idle and not in backoff.
+    fn is_available(&self, now: Instant) -> bool {
+        matches!(self.state, State::Idle { backoff_until } if backoff_until <= now)
+    }
+
+    const fn set_idle(&mut self, backoff_until: Instant) {
+        self.state = State::Idle { backoff_until };
+    }
+
+    const fn release(&mut self, backoff_until: Instant) -> Request {
+        self.set_idle(backoff_until);
+        Request::Release { relay: self.id }
+    }
+}
+
+/// The known relays of a node, and its reservations at them. [`Self::poll_requests`] is due after each input.
 #[derive(Debug)]
-pub struct Reservations {
+pub(super) struct Reservations {
     scope: Scope,
     rng: KeyedRng,
     needed: bool,
     relays: Vec<Relay>,
+    requests: Vec<Request>,
 }
 
 impl Reservations {
-    /// Without relays or reservations. The seed draws the jitter of renewals and backoffs.
-    #[must_use]
-    pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
+    pub(super) fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
             rng: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
             needed: false,
             relays: Vec::new(),
+            requests: Vec::new(),
         }
     }
 
-    /// Handles one event and appends the resulting actions to `out`: at most two for each reservation.
-    pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        match event {
-            Event::Needed(needed) => self.needed = needed,
-            Event::RelayKnown { relay, at, also, rtt } => self.on_relay(relay, at, also, rtt),
-            Event::RelayGone { relay } => self.relays.retain(|known| known.id != relay),
-            Event::Granted { relay, lifetime } => self.on_grant(now, relay, lifetime, out),
-            Event::Busy { relay } => self.on_busy(now, relay),
-            Event::Refused { relay } => {
-                if let Some(known) = self.find(relay).filter(|known| !known.state.is_idle()) {
-                    known.busy = 0;
-                    known.state = State::Idle {
-                        backoff_until: now + RELAY_BACKOFF,
-                    };
-                }
-            }
-            Event::NetworkChanged => {
-                for relay in self.relays.iter_mut().filter(|relay| relay.state.is_idle()) {
-                    relay.busy = 0;
-                    relay.state = State::Idle { backoff_until: now };
-                }
-            }
-            Event::Timeout => self.on_timeout(now, out),
-        }
+    /// Returns the requests that make missing reservations, renew due ones, and release those that are not needed.
+    pub(super) fn poll_requests(&mut self, now: Instant) -> Vec<Request> {
         if self.needed {
-            self.reserve(now, out);
+            self.release_for_other_family(now);
+            self.reserve_missing(now);
         } else {
-            self.release_all(out);
+            let in_use = self.relays.iter_mut().filter(|relay| !relay.is_idle());
+            self.requests
+                .extend(in_use.map(|relay| relay.release(Instant::ZERO)));
         }
+        std::mem::take(&mut self.requests)
     }
 
-    /// When [`Event::Timeout`] is due; later than the time of the latest timeout.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        // The end of a backoff matters only while reservations are missing.
-        let wants = self.needed && self.in_use().count() < MAX_RESERVED;
+    /// When a request times out, or a renewal is due, or a backoff ends while reservations are missing.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let is_missing = self.needed && self.in_use().count() < MAX_RESERVED;
         let due = |relay: &Relay| match relay.state {
             State::Idle { backoff_until } => {
-                (wants && self.is_subnet_free(relay.subnet)).then_some(backoff_until)
+                (is_missing && self.is_subnet_free(relay.subnet)).then_some(backoff_until)
             }
             State::Requested { until } | State::Renewing { until, .. } => Some(until),
             State::Held { renew_at, .. } => Some(renew_at),
@@ -212,221 +152,194 @@ impl Reservations {
     }
 
     /// Relays with a valid reservation, nearest first; at most [`MAX_RESERVED`].
-    pub fn held(&self) -> impl Iterator<Item = NodeId> {
-        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.state.is_held()).collect();
+    pub(super) fn held(&self) -> impl Iterator<Item = NodeId> {
+        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.is_held()).collect();
         held.sort_by_key(|relay| (relay.rtt, relay.id));
         held.into_iter().map(|relay| relay.id)
     }
 
-    /// The addresses of a relay: the one that this node uses, and the one in the other IP family.
-    #[must_use]
-    pub fn address(&self, relay: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
-        let known = self.relays.iter().find(|known| known.id == relay)?;
-        Some((known.at, known.also))
+    /// The addresses of a relay: the one that this node uses, and the one in the other family.
+    pub(super) fn address(&self, id: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
+        let relay = self.relays.iter().find(|relay| relay.id == id)?;
+        Some((relay.at, relay.also))
     }
 
     /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
     /// in backoff may have announced an address that is not its own.
-    #[must_use]
-    pub fn lacks_family(&self, now: Instant, family: Family) -> bool {
-        let rests =
-            |relay: &Relay| matches!(relay.state, State::Idle { backoff_until } if backoff_until > now);
-        let is_of_use = |relay: &Relay| Family::of(relay.subnet) == family && !rests(relay);
-        self.needed && !self.relays.iter().any(is_of_use)
+    pub(super) fn lacks_family(&self, now: Instant, family: Family) -> bool {
+        let mut of_family = self.relays.iter().filter(|relay| relay.family() == family);
+        self.needed && of_family.all(|relay| relay.is_idle() && !relay.is_available(now))
     }
 
     /// Whether too few relays are known to replace lost ones: fewer than twice [`MAX_RESERVED`].
-    #[must_use]
-    pub fn has_few_relays(&self) -> bool {
+    pub(super) const fn has_few_relays(&self) -> bool {
         self.needed && self.relays.len() < 2 * MAX_RESERVED
     }
 
-    /// Relays with a valid or requested reservation.
-    fn in_use(&self) -> impl Iterator<Item = &Relay> {
-        self.relays.iter().filter(|relay| !relay.state.is_idle())
+    pub(super) const fn set_needed(&mut self, needed: bool) {
+        self.needed = needed;
     }
 
-    fn is_subnet_free(&self, subnet: IpAddr) -> bool {
-        self.in_use().all(|relay| relay.subnet != subnet)
-    }
-
-    fn has_family(&self, family: Family) -> bool {
-        self.in_use().any(|relay| Family::of(relay.subnet) == family)
-    }
-
-    fn find(&mut self, relay: NodeId) -> Option<&mut Relay> {
-        self.relays.iter_mut().find(|known| known.id == relay)
-    }
-
-    fn on_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
+    /// Adds a server that has a direct connection to this node, or updates its round-trip time.
+    pub(super) fn add_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
         if !self.scope.admits_host(at.ip()) {
             return;
         }
         let subnet = subnet(at.ip(), self.scope);
-        if let Some(known) = self.find(id) {
+        if let Some(known) = find(&mut self.relays, id) {
             known.rtt = rtt;
-            if known.state.is_idle() {
+            if known.is_idle() {
                 (known.at, known.also, known.subnet) = (at, also, subnet);
             }
             return;
         }
         if self.relays.len() >= MAX_RELAYS {
-            let idle = (0..self.relays.len()).filter(|&index| self.relays[index].state.is_idle());
+            let idle = (0..self.relays.len()).filter(|&index| self.relays[index].is_idle());
             match idle.max_by_key(|&index| self.relays[index].rtt) {
                 Some(slowest) if rtt < self.relays[slowest].rtt => drop(self.relays.swap_remove(slowest)),
                 _ => return,
             }
         }
-        let state = State::Idle {
-            backoff_until: Instant::ZERO,
-        };
-        let busy = 0;
+        let backoff_until = Instant::ZERO;
         self.relays.push(Relay {
             id,
             at,
             also,
             subnet,
             rtt,
-            state,
-            busy,
+            state: State::Idle { backoff_until },
+            busy: 0,
         });
     }
 
-    fn on_grant(&mut self, now: Instant, relay: NodeId, lifetime: Duration, out: &mut Vec<Action>) {
+    pub(super) fn remove_relay(&mut self, id: NodeId) {
+        self.relays.retain(|relay| relay.id != id);
+    }
+
+    /// Ends all backoffs, as relays may accept the new address.
+    pub(super) fn on_network_change(&mut self, now: Instant) {
+        for relay in self.relays.iter_mut().filter(|relay| relay.is_idle()) {
+            relay.busy = 0;
+            relay.set_idle(now);
+        }
+    }
+
+    pub(super) fn on_granted(&mut self, now: Instant, id: NodeId, lifetime: Duration) {
         let lifetime = lifetime.clamp(SHORTEST_LIFETIME, LONGEST_LIFETIME);
         // Jitter keeps reservations that began together from being renewed together.
         let renew_at = now + self.rng.with_jitter(lifetime / 2);
         let expires_at = now + lifetime;
-        match self.find(relay) {
-            Some(known) if !known.state.is_idle() => {
-                (known.state, known.busy) = (State::Held { renew_at, expires_at }, 0);
-            }
+        match find(&mut self.relays, id) {
             // The answer came after its timeout, so the relay holds an unused reservation.
-            Some(_) => out.push(Action::Release { relay }),
+            Some(relay) if relay.is_idle() => self.requests.push(Request::Release { relay: id }),
+            Some(relay) => (relay.state, relay.busy) = (State::Held { renew_at, expires_at }, 0),
             None => {}
         }
     }
 
-    fn on_busy(&mut self, now: Instant, relay: NodeId) {
-        let Some(index) = self.relays.iter().position(|known| known.id == relay) else {
+    /// The relay is overloaded for the moment, or did not answer.
+    pub(super) fn on_busy(&mut self, now: Instant, id: NodeId) {
+        let Some(relay) = find(&mut self.relays, id) else {
             return;
         };
-        let busy = self.relays[index].busy;
+        let backoff = (BUSY_BACKOFF * (1 << relay.busy.min(BACKOFF_DOUBLINGS))).min(RELAY_BACKOFF);
         // Jitter keeps nodes that were refused together from retrying together.
-        let backoff_until = now
-            + self
-                .rng
-                .with_jitter((BUSY_BACKOFF * (1 << busy.min(BACKOFF_DOUBLINGS))).min(RELAY_BACKOFF));
-        let known = &mut self.relays[index];
-        known.state = match known.state {
+        let renew_at = now + self.rng.with_jitter(backoff);
+        match relay.state {
             State::Idle { .. } => return,
-            State::Renewing { expires_at, .. } if backoff_until < expires_at => State::Held {
-                renew_at: backoff_until,
-                expires_at,
-            },
-            // The reservation would expire before the next request.
-            State::Requested { .. } | State::Renewing { .. } => State::Idle { backoff_until },
+            State::Renewing { expires_at, .. } if renew_at < expires_at => {
+                relay.state = State::Held { renew_at, expires_at };
+            }
+            // There is no reservation, or it would expire before the next request.
+            State::Requested { .. } | State::Renewing { .. } => relay.set_idle(renew_at),
             // A late answer.
-            held @ State::Held { .. } => held,
-        };
-        known.busy = busy.saturating_add(1);
+            State::Held { .. } => {}
+        }
+        relay.busy = relay.busy.saturating_add(1);
     }
 
-    fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
+    pub(super) fn on_refused(&mut self, now: Instant, id: NodeId) {
+        if let Some(relay) = find(&mut self.relays, id).filter(|relay| !relay.is_idle()) {
+            relay.busy = 0;
+            relay.set_idle(now + RELAY_BACKOFF);
+        }
+    }
+
+    pub(super) fn on_timeout(&mut self, now: Instant) {
         for index in 0..self.relays.len() {
-            let relay = &self.relays[index];
-            let id = relay.id;
-            match relay.state {
+            match self.relays[index].state {
                 State::Held { renew_at, expires_at } if renew_at <= now => {
-                    if self.has_nearer(now, index) {
-                        self.relays[index].state = State::Idle {
-                            backoff_until: now + RELAY_BACKOFF,
-                        };
-                        out.push(Action::Release { relay: id });
+                    let has_nearer = self.has_nearer(now, &self.relays[index]);
+                    let relay = &mut self.relays[index];
+                    if has_nearer {
+                        self.requests.push(relay.release(now + RELAY_BACKOFF));
                     } else {
                         let until = (now + ANSWER_TIMEOUT).min(expires_at);
-                        self.relays[index].state = State::Renewing { until, expires_at };
-                        out.push(Action::Reserve { relay: id });
+                        relay.state = State::Renewing { until, expires_at };
+                        self.requests.push(Request::Reserve { relay: relay.id });
                     }
                 }
                 State::Requested { until } | State::Renewing { until, .. } if until <= now => {
-                    self.relays[index].state = State::Idle {
-                        backoff_until: now + RELAY_BACKOFF,
-                    };
+                    self.relays[index].set_idle(now + RELAY_BACKOFF);
                 }
-                State::Idle { .. }
-                | State::Requested { .. }
-                | State::Held { .. }
-                | State::Renewing { .. } => {}
+                _ => {}
             }
         }
     }
 
+    /// Relays with a valid or requested reservation.
+    fn in_use(&self) -> impl Iterator<Item = &Relay> {
+        self.relays.iter().filter(|relay| !relay.is_idle())
+    }
+
+    fn is_subnet_free(&self, subnet: IpAddr) -> bool {
+        self.in_use().all(|relay| relay.subnet != subnet)
+    }
+
+    fn uses_family(&self, family: Family) -> bool {
+        self.in_use().any(|relay| relay.family() == family)
+    }
+
     /// Whether another relay that could replace this one is clearly nearer.
-    fn has_nearer(&self, now: Instant, index: usize) -> bool {
-        let this = &self.relays[index];
-        let elsewhere = |subnet| {
-            self.in_use()
-                .all(|relay| relay.subnet != subnet || relay.id == this.id)
-        };
+    fn has_nearer(&self, now: Instant, this: &Relay) -> bool {
+        let others = || self.in_use().filter(|relay| relay.id != this.id);
         self.relays.iter().any(|relay| {
-            let free = matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
-            free && elsewhere(relay.subnet) && relay.rtt * REPLACEMENT_RTT_FACTOR < this.rtt
+            relay.is_available(now)
+                && others().all(|other| other.subnet != relay.subnet)
+                && relay.rtt * REPLACEMENT_RTT_FACTOR < this.rtt
         })
     }
 
     /// Gives up the farthest reservation if all are in one IP family and a relay of the other one is available.
-    fn release_for_other_family(&mut self, now: Instant, out: &mut Vec<Action>) {
-        let held = self.relays.iter().filter(|relay| relay.state.is_held()).count();
-        let lacks_family = |relay: &Relay| !self.has_family(Family::of(relay.subnet));
-        let free =
-            |relay: &Relay| matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
-        if held < MAX_RESERVED || !self.relays.iter().any(|relay| lacks_family(relay) && free(relay)) {
+    fn release_for_other_family(&mut self, now: Instant) {
+        let adds_family = |relay: &Relay| relay.is_available(now) && !self.uses_family(relay.family());
+        if self.held().count() < MAX_RESERVED || !self.relays.iter().any(adds_family) {
             return;
         }
-        let reserved = self.relays.iter_mut().filter(|relay| relay.state.is_held());
-        if let Some(farthest) = reserved.max_by_key(|relay| (relay.rtt, relay.id)) {
-            farthest.state = State::Idle {
-                backoff_until: now + RELAY_BACKOFF,
-            };
-            out.push(Action::Release { relay: farthest.id });
-        }
+        let held = self.relays.iter_mut().filter(|relay| relay.is_held());
+        let farthest = held.max_by_key(|relay| (relay.rtt, relay.id));
+        self.requests
+            .extend(farthest.map(|relay| relay.release(now + RELAY_BACKOFF)));
     }
 
-    /// Requests missing reservations from the nearest available relays, each in another subnet.
-    fn reserve(&mut self, now: Instant, out: &mut Vec<Action>) {
-        self.release_for_other_family(now, out);
+    /// Asks the nearest available relays, each in another subnet. An IP family without a reservation comes first.
+    fn reserve_missing(&mut self, now: Instant) {
         while self.in_use().count() < MAX_RESERVED {
-            let free = (0..self.relays.len()).filter(|&index| {
-                let relay = &self.relays[index];
-                let is_available =
-                    matches!(relay.state, State::Idle { backoff_until } if backoff_until <= now);
-                is_available && self.is_subnet_free(relay.subnet)
-            });
-            // An IP family without a reservation comes first.
-            let nearest = free.min_by_key(|&index| {
-                let relay = &self.relays[index];
-                (self.has_family(Family::of(relay.subnet)), relay.rtt, relay.id)
-            });
-            let Some(nearest) = nearest else {
+            let nearest = (self.relays.iter().enumerate())
+                .filter(|(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
+                .min_by_key(|(_, relay)| (self.uses_family(relay.family()), relay.rtt, relay.id));
+            let Some((index, relay)) = nearest else {
                 return;
             };
-            let relay = &mut self.relays[nearest];
-            relay.state = State::Requested {
-                until: now + ANSWER_TIMEOUT,
-            };
-            out.push(Action::Reserve { relay: relay.id });
+            self.requests.push(Request::Reserve { relay: relay.id });
+            let until = now + ANSWER_TIMEOUT;
+            self.relays[index].state = State::Requested { until };
         }
     }
+}
 
-    fn release_all(&mut self, out: &mut Vec<Action>) {
-        for relay in self.relays.iter_mut().filter(|relay| !relay.state.is_idle()) {
-            relay.state = State::Idle {
-                backoff_until: Instant::ZERO,
-            };
-            out.push(Action::Release { relay: relay.id });
-        }
-    }
+fn find(relays: &mut [Relay], id: NodeId) -> Option<&mut Relay> {
+    relays.iter_mut().find(|relay| relay.id == id)
 }
 
 #[cfg(test)]

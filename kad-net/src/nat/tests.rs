@@ -8,16 +8,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use kad_core::{Duration, Instant, NodeId};
 
 use super::contacted::Contacted;
-use super::dial_back::{self, CHECK_BYTES, DIAL_BACK_BYTES, DialBack, Probe};
+use super::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES, DialBack, Probe};
 use super::model::{KINDS, Kind, Nat};
-use super::observation::{self, Family, LocalSocket, NatClass, Observations};
-use super::reachability::{self, Reachability, ReachabilityConfig, Role};
+use super::observation::{Family, NatClass, Observations};
+use super::reachability::{CheckRequest, Reachability, ReachabilityConfig, Role};
 use crate::wire::Scope;
-
-const HERE: LocalSocket = LocalSocket {
-    port: 4001,
-    family: Family::V4,
-};
 
 /// Number of servers, and how many of them the node is connected to.
 const SERVERS: u8 = 12;
@@ -41,6 +36,8 @@ struct World {
     contacted: Contacted,
     servers: BTreeMap<u8, DialBack>,
     keep_alive: Instant,
+    /// Probes that arrived from contacted hosts.
+    solicited_probes: usize,
 }
 
 impl World {
@@ -48,16 +45,10 @@ impl World {
         let mut servers = BTreeMap::new();
         for n in 0..SERVERS {
             let mut machine = DialBack::new(Scope::Global, &[n; 32]);
-            let others = (0..SERVERS).filter(|other| *other != n);
-            let known = others.map(|other| dial_back::Event::TargetKnown {
-                target: id(other),
-                ip: server(other).ip(),
-                dialled: true,
-            });
-            let own = dial_back::Event::OwnHost { ip: server(n).ip() };
-            for event in known.chain([own]) {
-                machine.handle(Instant::ZERO, event, &mut Vec::new());
+            for other in (0..SERVERS).filter(|other| *other != n) {
+                machine.add_target(id(other), server(other).ip(), true);
             }
+            machine.set_own_host(server(n).ip());
             servers.insert(n, machine);
         }
         Self {
@@ -68,51 +59,44 @@ impl World {
             contacted: Contacted::default(),
             servers,
             keep_alive: Instant::ZERO,
+            solicited_probes: 0,
         }
     }
 
-    fn feed(&mut self, event: reachability::Event) {
-        let mut out = Vec::new();
-        self.reachability.handle(self.now, event, &mut out);
-        for action in out {
-            if let reachability::Action::Check {
-                helper,
-                address,
-                nonce,
-            } = action
-            {
-                let helper = helper.to_bytes()[0];
-                let Some(source) = self.nat.send(self.now, server(helper)) else {
-                    continue;
-                };
-                let machine = self.servers.get_mut(&helper).expect("only servers are asked");
-                let target = machine.check(self.now, id(100), source.ip(), address, CHECK_BYTES);
-                let target = target.expect("the helper knows targets").to_bytes()[0];
-                let delegated = true;
-                self.feed(reachability::Event::Answered { nonce, delegated });
-                let machine = self.servers.get_mut(&target).expect("targets are servers");
-                let probe = Probe { to: address, nonce };
-                let accepted = machine.dial_back(self.now, id(helper), probe, DIAL_BACK_BYTES);
-                assert_eq!(accepted, Ok(()));
-                self.probe(target);
-            }
+    /// Runs the checks that are due.
+    fn check(&mut self) {
+        for CheckRequest {
+            helper,
+            address,
+            nonce,
+        } in self.reachability.on_timeout(self.now)
+        {
+            let helper = helper.to_bytes()[0];
+            let Some(source) = self.nat.send(self.now, server(helper)) else {
+                continue;
+            };
+            let machine = self.servers.get_mut(&helper).expect("only servers are asked");
+            let target = machine.check(self.now, id(100), source.ip(), address, CHECK_BYTES);
+            let target = target.expect("the helper knows targets").to_bytes()[0];
+            self.reachability.on_answer(self.now, nonce, true);
+            let machine = self.servers.get_mut(&target).expect("targets are servers");
+            let probe = Probe { to: address, nonce };
+            let accepted = machine.dial_back(self.now, id(helper), probe, DIAL_BACK_BYTES);
+            assert_eq!(accepted, Ok(()));
+            self.probe(target);
         }
     }
 
     /// Sends the due probes of a server.
     fn probe(&mut self, n: u8) {
-        let mut out = Vec::new();
         let machine = self.servers.get_mut(&n).expect("only servers probe");
-        machine.handle(self.now, dial_back::Event::Timeout, &mut out);
-        for Probe { to, nonce } in out {
+        for Probe { to, nonce } in machine.due_probes(self.now) {
             let from = server(n);
             if self.nat.receive(self.now, from, to.port()) {
                 let is_unsolicited = !self.contacted.contains(self.now, from.ip());
-                self.feed(reachability::Event::Probed {
-                    from,
-                    nonce,
-                    is_unsolicited,
-                });
+                self.solicited_probes += usize::from(!is_unsolicited);
+                self.reachability
+                    .on_probe(self.now, from.ip(), nonce, is_unsolicited);
             }
         }
     }
@@ -126,18 +110,13 @@ impl World {
             let Some(seen) = self.nat.send(self.now, server(n)) else {
                 continue;
             };
-            self.feed(reachability::Event::HelperKnown { helper, ip });
-            let vote = observation::Event::Vote {
-                port: HERE.port,
-                observer: ip,
-                seen,
-            };
-            self.observations.handle(self.now, vote, &mut Vec::new());
+            self.reachability.add_helper(self.now, helper, ip);
+            self.observations.vote(self.now, ip, seen);
         }
         // An address with endpoint-dependent mapping is checked too, as its filtering may be endpoint-independent.
-        let mut candidates = self.observations.candidates(HERE).to_vec();
+        let mut candidates = self.observations.candidates();
         candidates.extend(self.nat.send(self.now, server(0)));
-        self.feed(reachability::Event::Addresses(candidates));
+        self.reachability.set_addresses(self.now, &candidates);
     }
 
     fn run(&mut self, duration: Duration) {
@@ -158,8 +137,9 @@ impl World {
             match next {
                 _ if self.keep_alive <= due => self.keep_alive(),
                 Some((_, Some(n))) => self.probe(n),
-                _ => self.feed(reachability::Event::Timeout),
+                _ => self.check(),
             }
+            self.reachability.update_role(self.now);
         }
     }
 }
@@ -177,7 +157,7 @@ fn only_reachable_nodes_are_servers_after_three_minutes() {
         world.run(Duration::from_secs(6 * 3600));
         assert_eq!(world.reachability.role(), expected, "{kind:?}, later");
         // Probes from contacted hosts arrived and did not count.
-        assert!(kind != Kind::Addr || world.reachability.void() > 3);
+        assert!(kind != Kind::Addr || world.solicited_probes > 3);
     }
 }
 
@@ -191,6 +171,6 @@ fn each_type_of_nat_is_classified() {
             Kind::Block => NatClass::Unknown,
             _ => NatClass::EndpointIndependent,
         };
-        assert_eq!(world.observations.class(HERE), expected, "{kind:?}");
+        assert_eq!(world.observations.class(Family::V4), expected, "{kind:?}");
     }
 }

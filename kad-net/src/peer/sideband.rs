@@ -43,7 +43,7 @@ use self::punches::PendingPunches;
 use self::routes::{Relayed, Route};
 use crate::mutex::Mutex;
 use crate::nat::contacted::Contacted;
-use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId, Verdict};
+use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId};
 use crate::quic::address::{canonical, is_virtual};
 use crate::quic::clock::Clock;
 use crate::quic::counters::{Count, SocketCounters};
@@ -324,7 +324,7 @@ impl Sideband {
             let mut relay = relay.lock();
             relay.forward(now, session, from, size)
         });
-        if let Some(Verdict::Forward { to }) = verdict {
+        if let Some(Ok(to)) = verdict {
             self.line.count(Count::Forwarded);
             self.transmit(to, whole);
         } else {

@@ -31,7 +31,7 @@ impl Front {
     /// Whether the node is publicly reachable.
     #[must_use]
     pub const fn admits_strangers(self) -> bool {
-        matches!(self.kind, Kind::Open | Kind::Full) || self.forwarded && !matches!(self.kind, Kind::Block)
+        self.kind.admits_unsolicited(self.forwarded)
     }
 }
 

@@ -5,10 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, Connection};
-use crate::nat::dial_back;
-use crate::nat::observation::{self, Family, LocalSocket, NatClass, Observations};
-use crate::nat::reachability::{self, RoleChoice};
-use crate::nat::reservations;
+use crate::nat::observation::{Change, Family, NatClass, Observations};
+use crate::nat::prefix::canonical;
+use crate::nat::reachability::RoleChoice;
 use crate::wire::Scope;
 
 /// Addresses from the operating system and the router.
@@ -18,7 +17,7 @@ pub struct LocalNetwork {
     pub mapped: Vec<SocketAddr>,
     /// Interface addresses.
     pub lan: Vec<IpAddr>,
-    /// Number of reported changes. The first report is none.
+    /// Number of reported changes. The first report does not count as a change.
     pub changes: u64,
 }
 
@@ -27,11 +26,8 @@ impl LocalNetwork {
     /// may have the same addresses in another network.
     fn only_change(&self, before: &Self) -> Option<Family> {
         let same = |family| {
-            let of = |lan: &[IpAddr]| -> Vec<IpAddr> {
-                let fits = |ip: &&IpAddr| Family::of(**ip) == family;
-                lan.iter().filter(fits).copied().collect()
-            };
-            of(&self.lan) == of(&before.lan)
+            let fits = |ip: &&IpAddr| Family::of(**ip) == family;
+            self.lan.iter().filter(fits).eq(before.lan.iter().filter(fits))
         };
         match (same(Family::V4), same(Family::V6)) {
             (true, false) => Some(Family::V6),
@@ -45,9 +41,7 @@ impl Agent {
     /// Addresses at which several peers see this node.
     #[must_use]
     pub fn observed(&self) -> Vec<SocketAddr> {
-        let sockets = self.observations.places();
-        let candidates = sockets.flat_map(|socket| self.observations.candidates(socket));
-        candidates.copied().collect()
+        self.observations.candidates()
     }
 
     /// Addresses at which unsolicited packets have arrived.
@@ -73,7 +67,6 @@ impl Agent {
             let port = self.sockets.iter().find(listens)?.port();
             Some(SocketAddr::new(*ip, port))
         });
-        let canonical = |socket: SocketAddr| SocketAddr::new(socket.ip().to_canonical(), socket.port());
         let is_candidate = |socket: &SocketAddr| self.scope() == Scope::Any || !socket.ip().is_loopback();
         let all = named.chain(interfaces).map(canonical);
         all.filter(is_candidate).collect()
@@ -82,17 +75,13 @@ impl Agent {
     /// The mapping behaviour of the NAT in this address family.
     #[must_use]
     pub fn nat_class(&self, family: Family) -> NatClass {
-        let port = self.port(family);
-        port.map_or(NatClass::Unknown, |port| {
-            self.observations.class(LocalSocket { port, family })
-        })
+        self.observations.class(family)
     }
 
-    /// The local port for an address family.
-    pub(super) fn port(&self, family: Family) -> Option<u16> {
-        let mut sockets = self.sockets.iter();
-        let socket = sockets.find(|socket| Family::of(socket.ip()) == family);
-        socket.map(SocketAddr::port)
+    pub(super) fn has_socket(&self, family: Family) -> bool {
+        self.sockets
+            .iter()
+            .any(|socket| Family::of(socket.ip()) == family)
     }
 
     /// The address of this node in the other family than that of `from`: a verified one or, if the operator has chosen
@@ -117,55 +106,70 @@ impl Agent {
                 ?family,
                 "the network has changed: addresses and mode are checked again"
             );
-            let (observation, check) = match family {
-                Some(family) => (
-                    observation::Event::FamilyChanged(family),
-                    reachability::Event::FamilyChanged(family),
-                ),
-                None => (
-                    observation::Event::NetworkChanged,
-                    reachability::Event::NetworkChanged,
-                ),
-            };
-            self.observe(now, observation, out);
-            self.check(now, check, out);
-            self.reserve(now, reservations::Event::NetworkChanged, out);
+            self.observations.on_network_change(family);
+            self.on_network_change(now, family, out);
             out.push(Action::NetworkChanged);
             self.ask_all_again();
-            self.refresh_now(now);
         }
-        self.update_addresses(now, out);
+        self.update_addresses(now);
+    }
+
+    /// Records that the peer at `observer` sees this node at `seen`.
+    pub(super) fn vote(
+        &mut self,
+        now: Instant,
+        observer: SocketAddr,
+        seen: SocketAddr,
+        out: &mut Vec<Action>,
+    ) {
+        if self.has_socket(Family::of(observer.ip()))
+            && let Some(change) = self.observations.vote(now, observer.ip(), seen)
+        {
+            self.on_observed_change(now, change, out);
+        }
+    }
+
+    pub(super) fn on_observed_change(&mut self, now: Instant, change: Change, out: &mut Vec<Action>) {
+        if change.is_new_host {
+            tracing::debug!(family = ?change.family, "others see this node at another host than before");
+            out.push(Action::NetworkChanged);
+            self.on_network_change(now, Some(change.family), out);
+        }
+        self.update_addresses(now);
+    }
+
+    /// Checks one address family or both again, and shows the relays the new address.
+    fn on_network_change(&mut self, now: Instant, only: Option<Family>, out: &mut Vec<Action>) {
+        self.reachability.on_network_change(only);
+        self.update_role(now, out);
+        self.reservations.on_network_change(now);
+        self.update_reservations(now, out);
+        self.refresh_now(now);
     }
 
     /// Passes all known addresses of this node to the state machines.
-    pub(super) fn update_addresses(&mut self, now: Instant, out: &mut Vec<Action>) {
+    fn update_addresses(&mut self, now: Instant) {
         let observed = self.observed();
         if let Some(seen) = observed.first() {
-            self.dial_back(now, dial_back::Event::OwnHost { ip: seen.ip() }, out);
+            self.dial_back.set_own_host(seen.ip());
         }
-        let mut addresses = self.network.mapped.clone();
-        addresses.extend(observed);
-        addresses.extend(self.own_addresses());
-        self.check(now, reachability::Event::Addresses(addresses), out);
+        let addresses = [self.network.mapped.clone(), observed, self.own_addresses()];
+        self.reachability.set_addresses(now, &addresses.concat());
     }
 
     /// Detects that a node of a private network has dialled into the internet.
     pub(super) fn detect_internet(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
-        let mut dialled = open.iter().filter(|connection| connection.dialled);
-        let is_public = |connection: &&Connection| Scope::Global.admits_host(connection.at.ip());
-        if self.scope() == Scope::Global {
+        let is_public = |open: &Connection| open.dialled && Scope::Global.admits_host(open.at.ip());
+        if self.scope() == Scope::Global || !open.iter().any(is_public) {
             return;
         }
-        let Some(public) = dialled.find(is_public) else {
-            return;
-        };
+        out.push(Action::WentPublic);
         self.config.scope = Scope::Global;
         self.observations = Observations::new(Scope::Global);
-        out.push(Action::WentPublic);
-        self.dial_back(now, dial_back::Event::WentPublic, out);
-        let to = public.at.ip();
-        self.check(now, reachability::Event::Dialled { to }, out);
-        self.update_addresses(now, out);
+        self.dial_back.enter_global_scope();
+        self.reachability.enter_global_scope();
+        self.update_role(now, out);
+        self.update_addresses(now);
     }
 
     /// The relays with a reservation, nearest first, each with its address. If this node has a route in one address
@@ -181,7 +185,7 @@ impl Agent {
 
     /// Whether this node has a socket and a route in an address family.
     pub(super) fn has_route(&self, family: Family) -> bool {
-        self.port(family).is_some() && self.routes.contains(&family)
+        self.has_socket(family) && self.routes.contains(&family)
     }
 }
 

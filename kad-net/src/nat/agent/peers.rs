@@ -14,10 +14,8 @@ use std::net::SocketAddr;
 use kad_core::{Duration, Instant, NodeId};
 
 use super::{Action, Agent, Connection, NoAnswer};
-use crate::nat::dial_back;
-use crate::nat::observation::{self, Family};
-use crate::nat::reachability::{self, Role};
-use crate::nat::reservations;
+use crate::nat::observation::Family;
+use crate::nat::reachability::Role;
 use crate::wire::Scope;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
@@ -25,26 +23,26 @@ use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 const MAX_ASKED: usize = 64;
 
 /// Sufficient observations and servers of one address family: twice what the state machines need.
-const WANTED_PEERS: usize = 8;
+pub(super) const WANTED_PEERS: usize = 8;
 
-/// Peers that are asked at once, which is once per second.
+/// Peers that are asked for each [`Event::Connections`](super::Event::Connections), so per second.
 const HELLOS_PER_TICK: usize = 3;
 
 /// How long an answer counts as recent.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(600);
 
-/// Pause before a silent peer is asked again, as its answer may have been lost.
+/// Pause before a peer is asked again that did not answer or did not probe, as a packet may have been lost.
 const RETRY_DELAY: Duration = Duration::from_secs(20);
 
 /// A peer that was asked.
 #[derive(Debug)]
 pub(super) struct AskedPeer {
-    pub(super) connection: Connection,
+    connection: Connection,
     /// When it may be asked again.
-    pub(super) ask_at: Instant,
+    ask_at: Instant,
     /// When its connection needs traffic to stay open.
-    pub(super) keep_alive_at: Instant,
-    pub(super) is_server: bool,
+    keep_alive_at: Instant,
+    is_server: bool,
 }
 
 impl Agent {
@@ -58,11 +56,7 @@ impl Agent {
     #[must_use]
     pub fn needs_peers(&self, now: Instant) -> bool {
         let mut families = [Family::V4, Family::V6].into_iter();
-        self.asks() && families.any(|family| self.port(family).is_some() && self.needs(now, family))
-    }
-
-    pub(super) fn lacks_servers(&self) -> bool {
-        self.servers() < WANTED_PEERS
+        self.asks() && families.any(|family| self.has_socket(family) && self.needs(now, family))
     }
 
     /// Removes peers whose connection has ended, and asks some others if necessary.
@@ -73,7 +67,7 @@ impl Agent {
             .asked
             .extract_if(.., |peer, asked| !ids.contains(&(*peer, asked.connection.id)));
         for (peer, _) in ended.collect::<Vec<_>>() {
-            self.remove_server(now, peer, out);
+            self.remove_server(peer);
         }
         if self.asks() {
             self.ask_peers(now, open, out);
@@ -81,39 +75,35 @@ impl Agent {
     }
 
     fn ask_peers(&mut self, now: Instant, open: &[Connection], out: &mut Vec<Action>) {
-        let [v4, v6] = [Family::V4, Family::V6].map(|family| self.needs(now, family));
-        let needs = |family| if family == Family::V4 { v4 } else { v6 };
-        let passes_on = self.families_to_pass_on();
-        let lacks_relay =
-            [Family::V4, Family::V6].map(|family| self.lacks_relay(now, family).then_some(family));
-        let mut chosen = Vec::new();
-        for connection in open {
+        // Any dialled peer may claim an address in the other family, and so be a relay there.
+        let [v4, v6] = [Family::V4, Family::V6]
+            .map(|family| self.needs(now, family) || self.lacks_relay(now, family.other()));
+        let is_useful = |connection: &Connection| {
             let family = Family::of(connection.at.ip());
-            let other = family.other();
-            let is_useful = match connection.dialled {
-                true => {
-                    // It may claim an address in the other family.
-                    let is_unknown = passes_on.contains(&other) && !connection.in_both_families;
-                    is_unknown || lacks_relay.contains(&Some(other)) || needs(family)
-                }
-                false => self.role() == Role::Server && self.dialled_servers(family) < WANTED_PEERS,
-            };
-            if is_useful && !self.was_asked(now, connection) {
-                let has_voted = self
-                    .observations
-                    .has_vote_of(now, connection.at.ip(), ANSWER_LIFETIME);
-                chosen.push((!connection.dialled, has_voted, *connection));
+            if !connection.dialled {
+                return self.role() == Role::Server && self.dialled_servers(family) < WANTED_PEERS;
             }
-        }
+            let is_needed = if family == Family::V4 { v4 } else { v6 };
+            is_needed || !connection.in_both_families && self.shares_contacts_in(family.other())
+        };
+        let mut chosen: Vec<_> = open
+            .iter()
+            .filter(|it| is_useful(it) && !self.was_asked(now, it))
+            .collect();
         // Dialled peers first, then those of address groups without an observation.
-        chosen.sort_by_key(|(inbound, has_voted, _)| (*inbound, *has_voted));
-        for (.., connection) in chosen.into_iter().take(HELLOS_PER_TICK) {
+        chosen.sort_by_cached_key(|it| {
+            (
+                !it.dialled,
+                self.observations.has_vote_of(now, it.at.ip(), ANSWER_LIFETIME),
+            )
+        });
+        for connection in chosen.into_iter().take(HELLOS_PER_TICK) {
             if connection.dialled
-                && let Some(gone) = self.evict_for(&connection.peer)
+                && let Some(evicted) = self.evict_for(&connection.peer)
             {
-                self.remove_server(now, gone, out);
+                self.remove_server(evicted);
             }
-            self.ask_peer(now, connection, out);
+            self.ask_peer(now, *connection, out);
         }
     }
 
@@ -131,16 +121,13 @@ impl Agent {
         self.asked.values().filter(fits).count()
     }
 
-    /// The address families in which addresses of peers are needed. Only servers pass contacts on to others.
-    fn families_to_pass_on(&self) -> Vec<Family> {
-        let mut both = vec![Family::V4, Family::V6];
-        let is_dual_stack = both.iter().all(|family| self.port(*family).is_some());
-        let is_needed = self.role() == Role::Server && is_dual_stack;
-        both.retain(|family| is_needed && (self.scope() == Scope::Any || self.has_route(*family)));
-        both
+    /// Whether this node needs the addresses of its peers in this family too: a dual-stack server passes both on.
+    fn shares_contacts_in(&self, family: Family) -> bool {
+        let is_dual_stack = self.has_socket(Family::V4) && self.has_socket(Family::V6);
+        self.role() == Role::Server && is_dual_stack && (self.scope() == Scope::Any || self.has_route(family))
     }
 
-    /// Whether a relay for this address family is missing. Relays of the other family may claim an address in this one.
+    /// Whether a relay for this address family is missing.
     fn lacks_relay(&self, now: Instant, family: Family) -> bool {
         self.reservations.lacks_family(now, family) && self.has_route(family)
     }
@@ -151,17 +138,15 @@ impl Agent {
         asked.is_some_and(|asked| now < asked.ask_at && asked.connection.id == connection.id)
     }
 
-    /// Makes room for a dialled peer by removing an inbound one, if possible one that is no server. Returns the removed
-    /// peer.
+    /// If the list is full, removes an inbound peer for a dialled one; if possible one that is no server.
     fn evict_for(&mut self, newcomer: &NodeId) -> Option<NodeId> {
         if self.asked.len() < MAX_ASKED || self.asked.contains_key(newcomer) {
             return None;
         }
         let inbound = self.asked.iter().filter(|(_, asked)| !asked.connection.dialled);
-        let gone = inbound.min_by_key(|(_, asked)| asked.is_server);
-        let gone = gone.map(|(peer, _)| *peer)?;
-        self.asked.remove(&gone);
-        Some(gone)
+        let (&evicted, _) = inbound.min_by_key(|(_, asked)| asked.is_server)?;
+        self.asked.remove(&evicted);
+        Some(evicted)
     }
 
     fn ask_peer(&mut self, now: Instant, connection: Connection, out: &mut Vec<Action>) {
@@ -200,14 +185,12 @@ impl Agent {
             also,
         }) = answer
         else {
-            // The request may have been lost.
             if answer == Err(NoAnswer::Silent) {
-                asked.ask_at = now + RETRY_DELAY;
+                self.ask_again_soon(now, peer);
             }
             // A busy peer keeps its state.
             if answer != Err(NoAnswer::Refused(ReachRefusal::Busy)) {
-                asked.is_server = false;
-                self.remove_server(now, peer, out);
+                self.remove_server(peer);
             }
             return;
         };
@@ -218,16 +201,11 @@ impl Agent {
         }
         if is_server {
             if dialled {
-                self.check(now, reachability::Event::HelperKnown { helper: peer, ip }, out);
+                self.reachability.add_helper(now, peer, ip);
             }
-            let target = dial_back::Event::TargetKnown {
-                target: peer,
-                ip,
-                dialled,
-            };
-            self.dial_back(now, target, out);
+            self.dial_back.add_target(peer, ip, dialled);
         } else {
-            self.remove_server(now, peer, out);
+            self.remove_server(peer);
         }
         // A bootstrap node has few other connections than inbound ones, and has to know both addresses of its contacts.
         if dialled || is_server {
@@ -235,23 +213,8 @@ impl Agent {
         }
     }
 
-    /// Records the observed address that a peer reports.
-    pub(super) fn vote(
-        &mut self,
-        now: Instant,
-        observer: SocketAddr,
-        seen: SocketAddr,
-        out: &mut Vec<Action>,
-    ) {
-        let observer = observer.ip();
-        if let Some(port) = self.port(Family::of(observer)) {
-            let seen = SocketAddr::new(seen.ip().to_canonical(), seen.port());
-            self.observe(now, observation::Event::Vote { port, observer, seen }, out);
-        }
-    }
-
-    /// Handles the addresses of a server. The first relay of an address family is reserved at in that family,
-    /// as connecting peers may need it.
+    /// Handles the addresses of a server. If no relay of its other address family is known, the reservation is made in
+    /// that family, as connecting peers may need it.
     fn on_server_addresses(
         &mut self,
         now: Instant,
@@ -260,40 +223,35 @@ impl Agent {
         also: Option<SocketAddr>,
         out: &mut Vec<Action>,
     ) {
-        let (peer, met, rtt) = (connection.peer, connection.at, connection.rtt);
-        let is_other = |also: &SocketAddr| Family::of(also.ip()) != Family::of(met.ip());
-        let also = also.filter(|also| is_other(also) && self.scope().admits(*also));
-        if let Some(at) = also {
-            out.push(Action::Claimed { peer, at });
-        }
+        let Connection { peer, at, rtt, .. } = *connection;
+        let also =
+            also.filter(|also| Family::of(also.ip()) != Family::of(at.ip()) && self.scope().admits(*also));
+        out.extend(also.map(|at| Action::Claimed { peer, at }));
         if relays {
-            let first = also.filter(|also| self.lacks_relay(now, Family::of(also.ip())));
-            let (at, also) = first.map_or((met, also), |first| (first, Some(met)));
-            let known = reservations::Event::RelayKnown {
-                relay: peer,
-                at,
-                also,
-                rtt,
+            let (at, also) = match also {
+                Some(also) if self.lacks_relay(now, Family::of(also.ip())) => (also, Some(at)),
+                _ => (at, also),
             };
-            self.reserve(now, known, out);
+            self.reservations.add_relay(peer, at, also, rtt);
+            self.update_reservations(now, out);
         }
     }
 
-    /// A target did not probe. It is asked again later whether it is a server.
-    pub(super) fn on_target_failed(&mut self, now: Instant, target: NodeId, out: &mut Vec<Action>) {
-        if let Some(asked) = self.asked.get_mut(&target) {
-            (asked.ask_at, asked.is_server) = (now + RETRY_DELAY, false);
+    pub(super) fn ask_again_soon(&mut self, now: Instant, peer: NodeId) {
+        if let Some(asked) = self.asked.get_mut(&peer) {
+            asked.ask_at = now + RETRY_DELAY;
         }
-        self.remove_server(now, target, out);
     }
 
     /// The peer is no server any more, or disconnected.
-    fn remove_server(&mut self, now: Instant, peer: NodeId, out: &mut Vec<Action>) {
-        self.check(now, reachability::Event::HelperGone { helper: peer }, out);
-        self.dial_back(now, dial_back::Event::TargetGone { target: peer }, out);
+    pub(super) fn remove_server(&mut self, peer: NodeId) {
+        if let Some(asked) = self.asked.get_mut(&peer) {
+            asked.is_server = false;
+        }
+        self.reachability.remove_helper(peer);
+        self.dial_back.remove_target(peer);
     }
 
-    /// Asks all peers again.
     pub(super) fn ask_all_again(&mut self) {
         for asked in self.asked.values_mut() {
             asked.ask_at = Instant::ZERO;
@@ -363,7 +321,7 @@ mod tests {
             agent.asked.insert(id(n), asked(n, true, false));
         }
         agent.asked.insert(id(100), asked(100, false, true));
-        assert_eq!(agent.evict_for(&id(200)), None, "there is room");
+        assert_eq!(agent.evict_for(&id(200)), None, "the list is not full");
         agent.asked.insert(id(101), asked(101, false, false));
         assert_eq!(agent.evict_for(&id(100)), None, "it is there already");
         assert_eq!(agent.evict_for(&id(200)), Some(id(101)), "it does not serve");

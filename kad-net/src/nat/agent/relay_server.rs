@@ -1,20 +1,13 @@
-//! Relays for other nodes: answers their requests within the limits of [`Relay`], and coordinates hole punching.
+//! Answers requests to the [`Relay`] of this node, and coordinates hole punching between the ends of its sessions.
 
 use kad_core::{Instant, NodeId};
 
-use super::{Action, Agent, Connection};
-use crate::nat::coordinator::{IntroductionError, Party};
+use super::{Action, Agent, Connection, Event};
 use crate::nat::reachability::Role;
-use crate::nat::relay::{self, Relay, SessionId};
+use crate::nat::relay::{ClosedSession, Relay, SessionId};
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest, SessionLimits};
 
 impl Agent {
-    /// Whether this node grants reservations now.
-    pub(super) fn relays_for_others(&self, relay: &Relay) -> bool {
-        relay.config().reservations > 0 && self.role() == Role::Server
-    }
-
-    /// Answers a request to the relay of this node. Each request also shows where the peer is now.
     pub(super) fn answer_as_relay(
         &mut self,
         now: Instant,
@@ -23,46 +16,36 @@ impl Agent {
         request: &ReachRequest,
         out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
-        let (peer, address, relayed) = (from.peer, from.at, from.is_relayed);
-        let is_server = self.relays_for_others(relay);
+        // A peer with a reservation or session may have moved since its last request.
+        if request.depends_on_address() && relay.knows(from.peer) {
+            relay.update_address(now, from.peer, from.at);
+            notify_closed(relay, None, out);
+        }
+        let is_serving = relay.config().reservations > 0 && self.role() == Role::Server;
+        let limits = SessionLimits::of(relay.config());
         match *request {
-            ReachRequest::Reserve if is_server => {
-                let reserve = relay::Event::Reserve {
-                    peer,
-                    address,
-                    relayed,
-                };
-                match Self::account(now, relay, reserve, out) {
-                    Some(relay::Action::Reserved { lifetime, .. }) => {
-                        self.record_client(relay, from);
-                        let limits = SessionLimits::of(relay.config());
-                        Ok(ReachAnswer::Reserved { lifetime, limits })
-                    }
-                    other => Err(refusal(other)),
-                }
-            }
-            ReachRequest::Keep if is_server && relay.has_reservation(peer) => {
+            ReachRequest::Hello => Ok(self.answer_hello(from, is_serving)),
+            ReachRequest::Reserve if is_serving => {
+                let lifetime = relay.reserve(now, from.peer, from.at, from.is_relayed);
+                notify_closed(relay, None, out);
+                let lifetime = lifetime?;
                 self.record_client(relay, from);
-                Ok(ReachAnswer::Kept { observed: address })
+                Ok(ReachAnswer::Reserved { lifetime, limits })
             }
-            ReachRequest::Open { to } if is_server => {
-                let open = relay::Event::Open {
-                    peer,
-                    address,
-                    relayed,
-                    to,
-                };
-                let session = match Self::account(now, relay, open, out) {
-                    Some(relay::Action::Opened { session, .. }) => session,
-                    other => return Err(refusal(other)),
-                };
+            ReachRequest::Keep if is_serving && relay.has_reservation(from.peer) => {
+                self.record_client(relay, from);
+                Ok(ReachAnswer::Kept { observed: from.at })
+            }
+            ReachRequest::Open { to } if is_serving => {
+                let session = relay.open(now, from.peer, from.at, from.is_relayed, to);
+                notify_closed(relay, None, out);
+                let session = session?;
                 self.record_client(relay, from);
                 let other = relay.address_of(to).ok_or(ReachRefusal::NoReservation)?;
-                let limits = SessionLimits::of(relay.config());
                 let request = ReachRequest::Incoming {
                     session,
-                    from: peer,
-                    from_host: address.ip(),
+                    from: from.peer,
+                    from_host: from.at.ip(),
                     seen: other,
                     limits,
                 };
@@ -70,26 +53,23 @@ impl Agent {
                 Ok(ReachAnswer::Opened {
                     session,
                     peer_host: other.ip(),
-                    seen: address,
+                    seen: from.at,
                     limits,
                 })
             }
             ReachRequest::Meet { session } => self.coordinate(now, relay, from, session, out),
             ReachRequest::Close { session } => {
-                Self::account(now, relay, relay::Event::Close { session, peer }, out);
+                relay.close(now, session, from.peer);
+                notify_closed(relay, Some(from.peer), out);
                 Ok(ReachAnswer::Done)
             }
-            ReachRequest::Release => {
-                Self::account(now, relay, relay::Event::Release { peer }, out);
-                Ok(ReachAnswer::Done)
+            // A refused KEEP ends the reservation too: this node may have left server mode.
+            ReachRequest::Release | ReachRequest::Keep => {
+                relay.release(now, from.peer);
+                notify_closed(relay, None, out);
+                self.answer_without_relay(from, request)
             }
-            // In client mode. Open circuits end by themselves.
-            ReachRequest::Keep => {
-                Self::account(now, relay, relay::Event::Release { peer }, out);
-                Err(ReachRefusal::NoReservation)
-            }
-            ReachRequest::Open { .. } => Err(ReachRefusal::NoReservation),
-            _ => Err(ReachRefusal::Unsupported),
+            _ => self.answer_without_relay(from, request),
         }
     }
 
@@ -102,72 +82,56 @@ impl Agent {
         session: SessionId,
         out: &mut Vec<Action>,
     ) -> Result<ReachAnswer, ReachRefusal> {
-        let other = match relay.between(session) {
+        let peer = match relay.peers_of(session) {
             Some([one, other]) if one == from.peer => other,
             Some([other, one]) if one == from.peer => other,
             _ => return Err(ReachRefusal::NoSession),
         };
-        let rtt = *self.clients.get(&other).ok_or(ReachRefusal::NoSession)?;
-        let parties = [(from.peer, from.rtt), (other, rtt)].map(|(id, rtt)| Party { id, rtt });
-        let [own, theirs] =
-            self.coordinator
-                .introduce(now, parties[0], parties[1])
-                .map_err(|why| match why {
-                    IntroductionError::Same => ReachRefusal::Same,
-                    IntroductionError::Busy => ReachRefusal::Busy,
-                })?;
-        out.push(Action::Ask {
-            peer: other,
-            request: ReachRequest::Go {
-                session,
-                wait: theirs,
-            },
-        });
-        Ok(ReachAnswer::Meet { wait: own })
+        let rtt = *self.client_rtts.get(&peer).ok_or(ReachRefusal::NoSession)?;
+        let [own_wait, wait] = self
+            .coordinator
+            .introduce(now, (from.peer, from.rtt), (peer, rtt))?;
+        let request = ReachRequest::Go { session, wait };
+        out.push(Action::Ask { peer, request });
+        Ok(ReachAnswer::Meet { wait: own_wait })
     }
 
-    /// Remembers the round-trip time of a peer with a reservation or session here.
     fn record_client(&mut self, relay: &Relay, from: &Connection) {
-        self.clients.retain(|peer, _| relay.knows(*peer));
-        self.clients.insert(from.peer, from.rtt);
-    }
-
-    /// Passes an event to the relay, and notifies the ends of closed sessions. Returns its answer.
-    pub(super) fn account(
-        now: Instant,
-        relay: &mut Relay,
-        event: relay::Event,
-        out: &mut Vec<Action>,
-    ) -> Option<relay::Action> {
-        let mut actions = Vec::new();
-        relay.handle(now, event, &mut actions);
-        let mut answer = None;
-        for action in actions {
-            let relay::Action::Closed { session, between, .. } = action else {
-                answer = Some(action);
-                continue;
-            };
-            // The end that closed it knows.
-            let knows = |id: NodeId| matches!(event, relay::Event::Close { peer, .. } | relay::Event::Gone { peer } if peer == id);
-            let ends = between.into_iter().filter(|end| !knows(*end));
-            out.extend(ends.map(|peer| Action::Ask {
-                peer,
-                request: ReachRequest::Close { session },
-            }));
-        }
-        answer
+        self.client_rtts.retain(|peer, _| relay.knows(*peer));
+        self.client_rtts.insert(from.peer, from.rtt);
     }
 }
 
-const fn refusal(answer: Option<relay::Action>) -> ReachRefusal {
-    match answer {
-        Some(relay::Action::Refused { why, .. }) => match why {
-            relay::Refusal::Full => ReachRefusal::Full,
-            relay::Refusal::Relayed => ReachRefusal::Relayed,
-            relay::Refusal::NoReservation => ReachRefusal::NoReservation,
-            relay::Refusal::Same => ReachRefusal::Same,
-            relay::Refusal::RateLimited => ReachRefusal::Busy,
-        },
-        _ => ReachRefusal::Busy,
+/// Passes an event to the relay, if it ends sessions.
+pub(super) fn handle(now: Instant, relay: &mut Relay, event: &Event, out: &mut Vec<Action>) {
+    match *event {
+        Event::Timeout => {
+            relay.expire(now);
+            notify_closed(relay, None, out);
+        }
+        Event::ClientGone { peer } => {
+            relay.remove_peer(now, peer);
+            notify_closed(relay, Some(peer), out);
+        }
+        Event::Answered {
+            peer,
+            request: ReachRequest::Incoming { session, .. },
+            ref answer,
+        } if *answer != Ok(ReachAnswer::Done) => {
+            relay.close(now, session, peer);
+            notify_closed(relay, Some(peer), out);
+        }
+        _ => {}
+    }
+}
+
+/// Sends CLOSE to the ends of closed sessions, except to the peer that has caused it.
+fn notify_closed(relay: &mut Relay, except: Option<NodeId>, out: &mut Vec<Action>) {
+    for ClosedSession { session, peers, why } in relay.take_closed() {
+        tracing::debug!(?session, ?why, "a relayed session is closed");
+        for peer in peers.into_iter().filter(|peer| Some(*peer) != except) {
+            let request = ReachRequest::Close { session };
+            out.push(Action::Ask { peer, request });
+        }
     }
 }

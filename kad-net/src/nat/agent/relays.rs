@@ -3,13 +3,13 @@
 use kad_core::{Instant, NodeId};
 
 use super::{Action, Agent, NoAnswer};
-use crate::nat::reservations;
+use crate::nat::reservations::Request;
 use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 
 /// Consecutive lost refreshes after which a reservation counts as lost.
 const MAX_MISSED: u32 = 2;
 
-/// The refreshes of one reservation.
+/// The KEEP requests of one reservation, which keep the NAT mapping open and show the relay a new address.
 #[derive(Debug)]
 pub(super) struct Refresh {
     /// When the next one is due.
@@ -25,20 +25,20 @@ impl Agent {
         self.refreshes.contains_key(relay)
     }
 
-    /// Passes an event to the reservation state machine.
-    pub(super) fn reserve(&mut self, now: Instant, event: reservations::Event, out: &mut Vec<Action>) {
-        let mut actions = Vec::new();
-        self.reservations.handle(now, event, &mut actions);
-        out.extend(actions.into_iter().filter_map(|action| match action {
-            reservations::Action::Reserve { relay } => {
-                let (at, _) = self.reservations.address(relay)?;
-                Some(Action::Reserve { relay, at })
+    /// Sends the requests that follow from an input to the reservations, and schedules the refreshes of new ones.
+    pub(super) fn update_reservations(&mut self, now: Instant, out: &mut Vec<Action>) {
+        for request in self.reservations.poll_requests(now) {
+            match request {
+                Request::Reserve { relay } => {
+                    let address = self.reservations.address(relay);
+                    out.extend(address.map(|(at, _)| Action::Reserve { relay, at }));
+                }
+                Request::Release { relay } => out.push(Action::Ask {
+                    peer: relay,
+                    request: ReachRequest::Release,
+                }),
             }
-            reservations::Action::Release { relay } => Some(Action::Ask {
-                peer: relay,
-                request: ReachRequest::Release,
-            }),
-        }));
+        }
         let held: Vec<NodeId> = self.reservations.held().collect();
         self.refreshes.retain(|relay, _| held.contains(relay));
         for relay in held {
@@ -57,18 +57,17 @@ impl Agent {
         answer: Result<ReachAnswer, NoAnswer>,
         out: &mut Vec<Action>,
     ) {
-        let event = match answer {
-            Ok(ReachAnswer::Reserved { lifetime, .. }) => reservations::Event::Granted { relay, lifetime },
+        match answer {
+            Ok(ReachAnswer::Reserved { lifetime, .. }) => self.reservations.on_granted(now, relay, lifetime),
             // Silence may be due to a short outage of this node's network.
             Ok(_) | Err(NoAnswer::Refused(ReachRefusal::Busy) | NoAnswer::Silent) => {
-                reservations::Event::Busy { relay }
+                self.reservations.on_busy(now, relay);
             }
-            Err(NoAnswer::Refused(_)) => reservations::Event::Refused { relay },
-        };
-        self.reserve(now, event, out);
+            Err(NoAnswer::Refused(_)) => self.reservations.on_refused(now, relay),
+        }
+        self.update_reservations(now, out);
     }
 
-    /// When the next refresh is due.
     pub(super) fn next_refresh(&self) -> Option<Instant> {
         let waiting = self.refreshes.values().filter(|refresh| !refresh.is_pending);
         waiting.map(|refresh| refresh.at).min()
@@ -132,6 +131,7 @@ impl Agent {
     /// The reservation is lost. The relay is used again after its next HELLO.
     pub(super) fn drop_reservation(&mut self, now: Instant, relay: NodeId, out: &mut Vec<Action>) {
         tracing::debug!(%relay, "the reservation at this relay is lost");
-        self.reserve(now, reservations::Event::RelayGone { relay }, out);
+        self.reservations.remove_relay(relay);
+        self.update_reservations(now, out);
     }
 }

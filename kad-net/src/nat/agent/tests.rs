@@ -132,6 +132,32 @@ fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refresh
 }
 
 #[test]
+fn only_a_dial_into_the_internet_ends_the_private_scope() {
+    let config = AgentConfig {
+        scope: Scope::Any,
+        ..agent().config
+    };
+    let private = Connection {
+        at: ([192, 168, 1, 8], 4001).into(),
+        ..connection(1)
+    };
+    let mut node = Node {
+        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        now: Instant::ZERO,
+        open: vec![private],
+    };
+    assert_eq!(node.report_connections(), []);
+    assert_eq!(
+        (node.agent.role(), node.agent.scope()),
+        (Role::Server, Scope::Any)
+    );
+    node.open.push(connection(2));
+    let actions = node.report_connections();
+    assert_eq!(actions[..2], [Action::WentPublic, Action::Role(Role::Client)]);
+    assert_eq!(node.agent.scope(), Scope::Global);
+}
+
+#[test]
 fn a_server_whose_connection_has_ended_is_forgotten() {
     let mut node = Node::settled();
     node.open.truncate(5);

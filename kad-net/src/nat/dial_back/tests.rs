@@ -35,22 +35,12 @@ fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) 
     machine.dial_back(now, id(helper), Probe { to, nonce }, DIAL_BACK_BYTES)
 }
 
-fn one(machine: &mut DialBack, now: Instant, event: Event) -> Vec<Probe> {
-    let mut out = Vec::new();
-    machine.handle(now, event, &mut out);
-    out
-}
-
 fn helper(targets: &[&str]) -> DialBack {
     let mut helper = DialBack::new(Scope::Global, &[1; 32]);
-    one(&mut helper, at(0), Event::OwnHost { ip: ip("9.9.9.9") });
+    helper.set_own_host(ip("9.9.9.9"));
     for (n, target) in (100..).zip(targets) {
-        let event = Event::TargetKnown {
-            target: id(n),
-            ip: ip(target),
-            dialled: true,
-        };
-        assert_eq!(one(&mut helper, at(0), event), []);
+        helper.add_target(id(n), ip(target), true);
+        assert_eq!(helper.due_probes(at(0)), []);
     }
     helper
 }
@@ -82,11 +72,11 @@ fn targets_in_a_third_subnet_are_preferred_and_are_never_on_either_host() {
         "8.8.8.8",
     ]);
     assert_eq!(asked(&mut helper, 0), [id(103)]);
-    one(&mut helper, at(0), Event::TargetGone { target: id(103) });
+    helper.remove_target(id(103));
     // All others share a subnet with one end, so those on a third host are used.
     assert_eq!(asked(&mut helper, 1), [id(100), id(101)]);
     for n in [100, 101] {
-        one(&mut helper, at(0), Event::TargetGone { target: id(n) });
+        helper.remove_target(id(n));
     }
     assert_eq!(asked(&mut helper, 2), []);
 }
@@ -118,12 +108,7 @@ fn an_address_is_probed_from_alternating_subnets() {
 #[test]
 fn dialled_targets_are_preferred_over_callers() {
     let mut helper = helper(&["7.7.7.7", "6.6.6.6"]);
-    let caller = Event::TargetKnown {
-        target: id(5),
-        ip: ip("5.5.5.5"),
-        dialled: false,
-    };
-    one(&mut helper, at(0), caller);
+    helper.add_target(id(5), ip("5.5.5.5"), false);
     let mut asked = Vec::new();
     for _ in 0..3 {
         asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
@@ -148,10 +133,9 @@ fn requests_are_distributed_within_the_limits_of_targets() {
 fn after_moving_to_the_internet_private_addresses_are_refused() {
     let mut helper = DialBack::new(Scope::Any, &[1; 32]);
     for (n, target) in [(100, "192.168.1.9"), (101, "7.7.7.7")] {
-        let (target, ip, dialled) = (id(n), ip(target), true);
-        one(&mut helper, at(0), Event::TargetKnown { target, ip, dialled });
+        helper.add_target(id(n), ip(target), true);
     }
-    one(&mut helper, at(0), Event::WentPublic);
+    helper.enter_global_scope();
     assert_eq!(asked(&mut helper, 0), [id(101)]);
     let private = "192.168.1.9:4001".parse().unwrap();
     assert_eq!(
@@ -210,7 +194,7 @@ fn three_probes_are_sent_within_a_second() {
     assert_eq!(dial_back(&mut target, at(5), 1, probe.to), Ok(()));
     let mut sent = Vec::new();
     while let Some(due) = target.poll_timeout() {
-        sent.push((due, one(&mut target, due, Event::Timeout)));
+        sent.push((due, target.due_probes(due)));
     }
     assert_eq!(sent, [5, 305, 905].map(|millis| (at(millis), vec![probe])));
 }
@@ -261,7 +245,7 @@ proptest! {
             millis += wait;
             let mut out = Vec::new();
             while let Some(due) = machine.poll_timeout().filter(|due| *due <= at(millis)) {
-                machine.handle(due, Event::Timeout, &mut out);
+                out.extend(machine.due_probes(due));
             }
             let host = [8, 8, 8, last];
             let address = SocketAddr::from((host, 4001));

@@ -25,7 +25,7 @@ struct Flow {
 }
 
 /// The flows of one host, by remote address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Flows {
     flows: BTreeMap<SocketAddr, Flow>,
     /// When the last flow with the host's own port ends.
@@ -35,14 +35,6 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    pub(super) const fn new() -> Self {
-        Self {
-            flows: BTreeMap::new(),
-            open_until: Instant::ZERO,
-            sweep_at: 64,
-        }
-    }
-
     /// The external port of the flow to an address.
     pub(super) fn port(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
         let flow = self.flows.get(&remote).filter(|flow| now < flow.until)?;

@@ -16,14 +16,10 @@ use super::expiry::UNANSWERED_TIMEOUT;
 const MAX_UNSOLICITED: usize = 1_024;
 
 /// Senders of unsolicited packets to the host's own port, and when each record ends.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct UnsolicitedSenders(BTreeMap<SocketAddr, Instant>);
 
 impl UnsolicitedSenders {
-    pub(super) const fn new() -> Self {
-        Self(BTreeMap::new())
-    }
-
     pub(super) fn note(&mut self, now: Instant, from: SocketAddr, port: u16) {
         // Only the host's own port can be occupied.
         if port != PORT {

@@ -134,14 +134,18 @@ proptest! {
 }
 
 #[test]
-fn unsolicited_packets_pass_where_admits_strangers_says_so() {
+fn unsolicited_packets_pass_where_the_kind_admits_them() {
     for kind in KINDS {
         for forwarded in [false, true] {
             let mut nat = Nat::new(kind, OWN);
             nat.forward(forwarded);
             nat.send(at(0), remote(1, 0));
             let passes = nat.receive(at(1), remote(2, 0), PORT);
-            assert_eq!(passes, nat.admits_strangers(), "{kind:?}, forwarded: {forwarded}");
+            assert_eq!(
+                passes,
+                kind.admits_unsolicited(forwarded),
+                "{kind:?}, forwarded: {forwarded}"
+            );
         }
     }
 }

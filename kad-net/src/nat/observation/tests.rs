@@ -2,35 +2,30 @@ use proptest::prelude::*;
 
 use super::*;
 
-const HERE: LocalSocket = LocalSocket {
-    port: 4001,
+const CHANGED: Change = Change {
     family: Family::V4,
+    is_new_host: false,
+};
+const MOVED: Change = Change {
+    is_new_host: true,
+    ..CHANGED
 };
 
 fn at(secs: u64) -> Instant {
     Instant::from_micros(secs * 1_000_000)
 }
 
-fn vote(observer: &str, seen: &str) -> Event {
-    Event::Vote {
-        port: 4001,
-        observer: observer.parse().unwrap(),
-        seen: seen.parse().unwrap(),
-    }
-}
-
-/// Casts votes within one second and returns the resulting actions.
-fn cast(observations: &mut Observations, secs: u64, votes: &[(&str, &str)]) -> Vec<Action> {
-    let mut out = Vec::new();
-    for (observer, seen) in votes {
-        observations.handle(at(secs), vote(observer, seen), &mut out);
-    }
-    out
+/// Casts votes within one second and returns the resulting changes.
+fn cast(observations: &mut Observations, secs: u64, votes: &[(&str, &str)]) -> Vec<Change> {
+    let vote = |(observer, seen): &(&str, &str)| {
+        observations.vote(at(secs), observer.parse().unwrap(), seen.parse().unwrap())
+    };
+    votes.iter().filter_map(vote).collect()
 }
 
 fn seen(observations: &Observations) -> Vec<String> {
     observations
-        .candidates(HERE)
+        .candidates()
         .iter()
         .map(ToString::to_string)
         .collect()
@@ -47,13 +42,10 @@ fn an_address_counts_when_three_address_groups_agree() {
     );
     assert_eq!((out, seen(&observations)), (vec![], vec![]));
     let out = cast(&mut observations, 0, &[("8.8.8.3", same)]);
-    assert_eq!(
-        (out, seen(&observations)),
-        (vec![Action::Changed(HERE)], vec![same.to_owned()])
-    );
-    assert_eq!(observations.class(HERE), NatClass::Unknown);
+    assert_eq!((out, seen(&observations)), (vec![CHANGED], vec![same.to_owned()]));
+    assert_eq!(observations.class(Family::V4), NatClass::Unknown);
     cast(&mut observations, 0, &[("8.8.8.4", "198.51.100.7:9999")]);
-    assert_eq!(observations.class(HERE), NatClass::EndpointIndependent);
+    assert_eq!(observations.class(Family::V4), NatClass::EndpointIndependent);
 }
 
 #[test]
@@ -68,11 +60,7 @@ fn an_address_group_has_one_vote() {
     ];
     let votes = sybils.map(|observer| (observer, same));
     assert_eq!(cast(&mut observations, 0, &votes), []);
-    let place = LocalSocket {
-        family: Family::V6,
-        ..HERE
-    };
-    assert_eq!(observations.candidates(place), []);
+    assert_eq!(observations.candidates(), []);
 }
 
 #[test]
@@ -86,10 +74,10 @@ fn another_port_for_every_peer_is_endpoint_dependent_mapping() {
     ];
     let observers = ["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"];
     for (i, both) in observers.into_iter().zip(ports).enumerate() {
-        assert_eq!(observations.class(HERE), NatClass::Unknown, "after {i}");
+        assert_eq!(observations.class(Family::V4), NatClass::Unknown, "after {i}");
         cast(&mut observations, 0, &[both]);
     }
-    assert_eq!(observations.class(HERE), NatClass::EndpointDependent);
+    assert_eq!(observations.class(Family::V4), NatClass::EndpointDependent);
     assert_eq!(seen(&observations), [""; 0]);
 }
 
@@ -103,10 +91,10 @@ fn a_majority_of_latest_votes_for_another_host_reports_a_move() {
     for observer in observers {
         out.extend(cast(&mut observations, 9, &[(observer, new)]));
     }
-    assert!(out.contains(&Action::Changed(HERE)));
+    assert!(out.contains(&CHANGED));
     assert_eq!(seen(&observations), [new]);
     // Although the old address lost its quorum before the new one gained one.
-    assert!(out.contains(&Action::Moved(HERE)));
+    assert!(out.contains(&MOVED));
 
     let many: Vec<String> = (1..=7).map(|n| format!("9.9.{n}.1")).collect();
     let mut out = Vec::new();
@@ -115,11 +103,11 @@ fn a_majority_of_latest_votes_for_another_host_reports_a_move() {
         out.extend(cast(&mut observations, 10, &[(observer, seen)]));
     }
     assert!(
-        !out.contains(&Action::Moved(HERE)),
+        !out.contains(&MOVED),
         "four still see the new address, and it is tied"
     );
     out.extend(cast(&mut observations, 11, &[("9.9.9.9", "192.0.2.1:5")]));
-    assert!(out.contains(&Action::Moved(HERE)));
+    assert!(out.contains(&MOVED));
 }
 
 #[test]
@@ -129,11 +117,10 @@ fn votes_expire_after_half_an_hour() {
     for (secs, observer) in (0..).zip(["8.8.8.1", "8.8.8.2", "8.8.8.3", "8.8.8.4"]) {
         cast(&mut observations, secs, &[(observer, same)]);
     }
-    let mut out = Vec::new();
     let mut expiries = Vec::new();
     while let Some(due) = observations.poll_timeout() {
-        observations.handle(due, Event::Timeout, &mut out);
-        expiries.push((due, seen(&observations).len(), out.drain(..).count()));
+        let changes = observations.expire(due);
+        expiries.push((due, seen(&observations).len(), changes.len()));
     }
     assert_eq!(
         expiries,
@@ -155,9 +142,8 @@ fn a_network_change_removes_all_votes() {
         0,
         &[("8.8.8.1", same), ("8.8.8.2", same), ("8.8.8.3", same)],
     );
-    let mut out = Vec::new();
-    observations.handle(at(1), Event::NetworkChanged, &mut out);
-    assert_eq!(out, [Action::Changed(HERE)]);
+    assert_eq!(seen(&observations), [same]);
+    observations.on_network_change(None);
     assert_eq!(
         (seen(&observations).len(), observations.poll_timeout()),
         (0, None)
@@ -172,17 +158,11 @@ fn a_change_of_one_family_keeps_the_votes_of_the_other() {
         let observers = [format!("8.8.8.{n}"), format!("2001:db8:{n}::1")];
         cast(&mut observations, 0, &[(&observers[0], v4), (&observers[1], v6)]);
     }
-    let there = LocalSocket {
-        family: Family::V6,
-        ..HERE
-    };
-    assert_eq!(observations.candidates(there).len(), 1);
-    let mut out = Vec::new();
-    observations.handle(at(1), Event::FamilyChanged(Family::V6), &mut out);
-    assert_eq!(out, [Action::Changed(there)]);
-    assert_eq!(observations.candidates(there), []);
+    assert_eq!(seen(&observations), [v4, v6]);
+    observations.on_network_change(Some(Family::V6));
+    assert_eq!(observations.class(Family::V6), NatClass::Unknown);
     assert_eq!(seen(&observations), [v4]);
-    assert_eq!(observations.class(HERE), NatClass::EndpointIndependent);
+    assert_eq!(observations.class(Family::V4), NatClass::EndpointIndependent);
 }
 
 #[test]
@@ -198,54 +178,45 @@ fn votes_of_private_observers_count_in_private_networks_only() {
     ];
     let mut observations = Observations::new(Scope::Global);
     assert_eq!(cast(&mut observations, 0, &votes), []);
-    assert_eq!((observations.ignored(), observations.poll_timeout()), (7, None));
+    assert_eq!(
+        (observations.votes().count(), observations.poll_timeout()),
+        (0, None)
+    );
     let mut observations = Observations::new(Scope::Any);
     cast(&mut observations, 0, &votes);
-    assert_eq!((observations.ignored(), seen(&observations).len()), (2, 1));
+    assert_eq!((observations.votes().count(), seen(&observations).len()), (5, 1));
 }
 
 #[test]
-fn sockets_and_votes_are_bounded() {
+fn votes_are_bounded() {
     let mut observations = Observations::new(Scope::Global);
-    let mut out = Vec::new();
-    for port in 0..100 {
-        for n in 0..100u8 {
-            let event = Event::Vote {
-                port,
-                observer: [9, 9, n, 9].into(),
-                seen: ([198, 51, 100, 7], 4001).into(),
-            };
-            observations.handle(at(u64::from(n)), event, &mut out);
-        }
+    for n in 0..100u8 {
+        observations.vote(
+            at(n.into()),
+            [9, 9, n, 9].into(),
+            ([198, 51, 100, 7], 4001).into(),
+        );
     }
-    assert_eq!(observations.places.len(), MAX_PLACES);
-    assert!(
-        observations
-            .places
-            .values()
-            .all(|votes| votes.cast.len() == MAX_VOTES)
-    );
-    assert_eq!(observations.ignored(), 92 * 100);
+    assert_eq!(observations.votes().count(), MAX_VOTES);
 }
 
 proptest! {
     /// The oracle keeps every vote and counts at the end.
     #[test]
     fn candidates_and_class_are_those_of_the_last_votes(
-        said in prop::collection::vec((0u64..300, 0u8..12, 0u8..4, any::<bool>()), 0..60),
+        reports in prop::collection::vec((0u64..300, 0u8..12, 0u8..4, any::<bool>()), 0..60),
     ) {
-        let (mut observations, mut out, mut secs) = (Observations::new(Scope::Global), Vec::new(), 0);
+        let (mut observations, mut secs) = (Observations::new(Scope::Global), 0);
         let mut history = Vec::new();
-        for (wait, observer, port, own_port) in said {
+        for (wait, observer, port, own_port) in reports {
             secs += wait;
             // A port for each observer, as a symmetric NAT maps, or a few shared ones.
             let port = if own_port { 100 + u16::from(observer) } else { u16::from(port) + 1 };
             let seen = SocketAddr::from(([198, 51, 100, 7], port));
-            let event = Event::Vote { port: 4001, observer: [9, 9, 9, observer].into(), seen };
             while let Some(due) = observations.poll_timeout().filter(|due| *due <= at(secs)) {
-                observations.handle(due, Event::Timeout, &mut out);
+                observations.expire(due);
             }
-            observations.handle(at(secs), event, &mut out);
+            observations.vote(at(secs), [9, 9, 9, observer].into(), seen);
             history.push((secs, observer, seen));
         }
         let mut last = BTreeMap::new();
@@ -257,7 +228,7 @@ proptest! {
         let mut agreed: Vec<_> = valid.iter().copied().filter(|seen| votes(seen) >= 3).collect();
         agreed.sort_unstable();
         agreed.dedup();
-        let candidates = observations.candidates(HERE);
+        let candidates = observations.candidates();
         prop_assert_eq!(candidates.len(), agreed.len().min(MAX_CANDIDATES));
         prop_assert!(candidates.iter().all(|seen| agreed.contains(seen)));
         prop_assert!(candidates.windows(2).all(|two| votes(&two[0]) >= votes(&two[1])));
@@ -268,7 +239,7 @@ proptest! {
             _ if most == 1 => NatClass::EndpointDependent,
             _ => NatClass::Unknown,
         };
-        prop_assert_eq!(observations.class(HERE), class);
+        prop_assert_eq!(observations.class(Family::V4), class);
     }
 }
 
@@ -285,12 +256,12 @@ fn votes_are_counted_by_family_age_and_address_group() {
         ],
     );
     let minute = Duration::from_secs(60);
-    let within = |family, span| observations.votes_within(at(120), family, span);
+    let within = |family, window| observations.votes_within(at(120), family, window);
     assert_eq!(within(Family::V4, minute), 1);
     assert_eq!(within(Family::V4, minute * 10), 2);
     assert_eq!(within(Family::V6, minute), 1);
-    let heard = |ip: &str| observations.has_vote_of(at(120), ip.parse().unwrap(), minute);
-    assert!(heard("8.8.8.2") && heard("2001:db8:1:ff::9"));
-    assert!(!heard("8.8.8.1") && !heard("8.8.8.3") && !heard("2001:db8:1:100::1"));
-    assert_eq!(observations.places().count(), 2);
+    let has_voted = |ip: &str| observations.has_vote_of(at(120), ip.parse().unwrap(), minute);
+    assert!(has_voted("8.8.8.2") && has_voted("2001:db8:1:ff::9"));
+    assert!(!has_voted("8.8.8.1") && !has_voted("8.8.8.3") && !has_voted("2001:db8:1:100::1"));
+    assert_eq!(observations.tallies.len(), 2);
 }

@@ -66,18 +66,6 @@ pub enum Action {
     },
     /// Abort the current handshake.
     StopDial,
-    /// Open new streams on this connection.
-    Use {
-        /// The side that dialled it.
-        by: Dialler,
-    },
-    /// Let the streams of this connection end, then close it.
-    Retire {
-        /// The side that dialled it.
-        by: Dialler,
-    },
     /// A round failed. The relayed connection remains.
     Missed,
-    /// The direct connection is closed; new streams go through the relay.
-    FallBack,
 }

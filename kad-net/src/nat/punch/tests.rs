@@ -105,7 +105,10 @@ fn a_punch_from_another_host_is_ignored() {
         attempt.feed(0, event);
     }
     assert_eq!(attempt.feed(1, received("6.6.6.6:4001")), []);
-    assert_eq!(attempt.0.untimely(), 1);
+    assert!(matches!(
+        attempt.0.state,
+        State::Punching(Round { received: None, .. })
+    ));
     assert!(
         !attempt
             .run(60_000)
@@ -137,32 +140,18 @@ fn the_higher_id_dials_after_half_a_second_without_a_handshake() {
 #[test]
 fn the_connection_dialled_by_the_lower_id_survives() {
     use Dialler::{Peer, Us};
-    for (lower, first, second, actions) in [
-        (true, Us, Peer, vec![Action::Retire { by: Peer }]),
-        (
-            true,
-            Peer,
-            Us,
-            vec![Action::Use { by: Us }, Action::Retire { by: Peer }],
-        ),
-        (
-            false,
-            Us,
-            Peer,
-            vec![Action::Use { by: Peer }, Action::Retire { by: Us }],
-        ),
-        (false, Peer, Us, vec![Action::Retire { by: Us }]),
-    ] {
-        let mut attempt = Attempt::new(lower, false);
-        assert_eq!(
-            attempt.feed(0, Event::Connected { by: first }),
-            [Action::Use { by: first }]
-        );
-        assert_eq!(attempt.feed(1, Event::Connected { by: second }), actions);
-        let kept = if lower { Us } else { Peer };
-        let gone = if lower { Peer } else { Us };
-        assert_eq!(attempt.feed(2, Event::Closed { by: gone }), []);
-        assert_eq!(attempt.feed(3, Event::Closed { by: kept }), [Action::FallBack]);
+    for (lower, kept, other) in [(true, Us, Peer), (false, Peer, Us)] {
+        for (first, second) in [(Us, Peer), (Peer, Us)] {
+            let mut attempt = Attempt::new(lower, false);
+            attempt.feed(0, Event::Connected { by: first });
+            assert_eq!(attempt.0.direct(), Some(first));
+            attempt.feed(1, Event::Connected { by: second });
+            assert_eq!(attempt.0.direct(), Some(kept));
+            attempt.feed(2, Event::Closed { by: other });
+            assert_eq!(attempt.0.direct(), Some(kept));
+            attempt.feed(3, Event::Closed { by: kept });
+            assert_eq!(attempt.0.direct(), None);
+        }
     }
 }
 
@@ -187,9 +176,11 @@ fn the_asking_side_starts_three_rounds_and_then_pauses() {
 #[test]
 fn a_coordinator_cannot_cause_endless_punching() {
     let mut attempt = Attempt::new(true, false);
-    let mut punches = Vec::new();
+    let (mut punches, mut ignored) = (Vec::new(), 0);
     for millis in (0..600_000).step_by(100) {
+        let before = attempt.0.state;
         attempt.feed(millis, go(3_600_000));
+        ignored += usize::from(attempt.0.state == before);
         let last_sent = attempt.run(millis + 99);
         punches.extend(
             last_sent
@@ -202,7 +193,7 @@ fn a_coordinator_cannot_cause_endless_punching() {
         "{}",
         punches.len()
     );
-    assert!(attempt.0.untimely() > 5000);
+    assert!(ignored > 5000);
 }
 
 #[test]
@@ -267,10 +258,8 @@ fn a_lost_connection_starts_a_new_round() {
     attempt.feed(40, received(X));
     attempt.feed(90, Event::Connected { by: Dialler::Us });
     assert_eq!(attempt.0.poll_timeout(), None);
-    assert_eq!(
-        attempt.feed(500_000, Event::Closed { by: Dialler::Us }),
-        [Action::FallBack]
-    );
+    attempt.feed(500_000, Event::Closed { by: Dialler::Us });
+    assert!(!attempt.0.is_direct());
     assert_eq!(attempt.run(500_000), [(500_000, Action::Ask)]);
 }
 
@@ -335,14 +324,14 @@ proptest! {
                         prop_assert_eq!(to.ip(), socket(X).ip());
                         punches.push(when);
                     }
-                    Action::Use { by } => prop_assert!(open.contains(&by)),
-                    Action::Retire { by } => open.retain(|other| *other != by),
-                    Action::FallBack => prop_assert!(open.is_empty()),
                     Action::Ask => prop_assert!(asks),
                     Action::StopDial | Action::Missed => {}
                 }
             }
             prop_assert_eq!(attempt.0.is_direct(), !open.is_empty());
+            prop_assert!(attempt.0.direct().is_none_or(|by| open.contains(&by)));
+            // The driver closes the connection that is not in use.
+            open.retain(|by| attempt.0.direct() == Some(*by));
         }
         for window in punches.windows(2 * MAX_PUNCHES + 1) {
             prop_assert!(window[2 * MAX_PUNCHES] - window[0] > 5_500);

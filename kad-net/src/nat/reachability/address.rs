@@ -1,18 +1,24 @@
-//! The test of one address: proofs, missing probes, and the current check.
+//! The test of one address: proofs, missing probes, and the time of the next check.
 
 use std::net::{IpAddr, SocketAddr};
 
 use kad_core::{Duration, Instant, NodeId};
 
-use super::ProbeProgress;
 use super::grouping::{Grouping, QUORUM};
 use crate::nat::keyed_rng::KeyedRng;
+use crate::nat::prefix::Family;
 
 /// Distinct proofs that are kept, from four subnets through two helpers each. The oldest one is dropped.
 const MAX_PROOFS: usize = 8;
 
-/// Groups of helpers that must have taken part.
+/// Groups of helpers that must have taken part in a result.
 const HELPER_QUORUM: usize = 2;
+
+/// Timeout of a helper's answer, which needs some round trips and perhaps a dial to the target.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout of the probe: the last one is sent 900 ms after the first, and both paths may be slow.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Pause after a proof while others are missing; short, because a joining node waits for them.
 const FAST_RETRY: Duration = Duration::from_millis(250);
@@ -24,20 +30,36 @@ const INCONCLUSIVE_BEFORE_BACKOFF: u32 = 4;
 /// Longest pause after a probe without new information. The set of contacted hosts changes within minutes.
 const INCONCLUSIVE_BACKOFF_LIMIT: Duration = Duration::from_secs(60);
 
-/// Pause between two checks while the result is open, and the longest pause that still counts as a running test.
+/// Pause between two checks while there is no result, and the longest pause that still counts as a running test.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Pause between two checks of a proven address after a refusal or a missing probe. The router may be restarting.
 const REACHABLE_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Pause between two checks of a recently proven address, and the first long pause of others.
+/// Pause between two checks of a recently proven address, and the first backoff of others.
 const SHORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Pause between two checks of an address that has been reachable for this long, and the longest pause of others.
+/// Pause between two checks of an address that has been reachable for this long, and the longest backoff of others.
 const LONG_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// Checks without a result before a long pause.
+/// Checks without a result before a backoff.
 const TRIES_BEFORE_BACKOFF: u32 = 12;
+
+/// What a joining node can expect of the reachability checks, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum ProbeProgress {
+    /// No helper is available, or none that can add information. Further helpers might.
+    #[default]
+    Unclear,
+    /// Probes were requested, and none arrived.
+    Silent,
+    /// Some targets reached the node, and the known helpers bring no further ones. Other helpers might.
+    TooFew,
+    /// A check is running or starts within seconds, and no probe is missing yet.
+    Asked,
+    /// At least one target reached the node, and further checks run or the address is proven.
+    Heard,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -46,19 +68,21 @@ enum State {
     Unreachable,
 }
 
-/// Result of a check that changes the state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
-    Up,
-    Down,
+/// A running check.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Check {
+    pub(super) nonce: [u8; 16],
+    pub(super) helper: NodeId,
+    pub(super) helper_ip: IpAddr,
+    /// Whether the helper has answered that a target probes.
+    pub(super) delegated: bool,
 }
 
+/// An unsolicited packet from `target`, requested through `helper`.
 #[derive(Debug)]
-struct Check {
-    nonce: [u8; 16],
-    helper: NodeId,
-    at: IpAddr,
-    delegated: bool,
+struct Proof {
+    helper: IpAddr,
+    target: IpAddr,
 }
 
 /// An address under test.
@@ -66,20 +90,20 @@ struct Check {
 pub(super) struct AddressCheck {
     pub(super) address: SocketAddr,
     state: State,
-    /// Addresses of helper and target, oldest first.
-    proofs: Vec<(IpAddr, IpAddr)>,
-    /// Helpers that passed on a check without an arriving probe, since the last proof.
+    /// Oldest first.
+    proofs: Vec<Proof>,
+    /// Helpers of the delegated checks without a probe, since the last proof.
     missed_probes: Vec<IpAddr>,
     check: Option<Check>,
-    /// Timeout of the current check, or else the time of the next one.
+    /// Timeout of the running check, or else the time of the next one.
     due: Instant,
     /// No helper is available, or none that can improve the proof.
     awaits_helper: bool,
     tries: u32,
-    pause: Duration,
+    backoff: Duration,
     /// Consecutive probes without new information.
-    void: u32,
-    /// The helper of the last probe without result; others are preferred.
+    inconclusive: u32,
+    /// The helper of the last inconclusive probe.
     avoid: Option<NodeId>,
 }
 
@@ -94,18 +118,22 @@ impl AddressCheck {
             due: now,
             awaits_helper: false,
             tries: 0,
-            pause: SHORT_INTERVAL,
-            void: 0,
+            backoff: SHORT_INTERVAL,
+            inconclusive: 0,
             avoid: None,
         }
     }
 
-    pub(super) const fn is_reachable(&self) -> bool {
-        matches!(self.state, State::Reachable { .. })
+    pub(super) const fn family(&self) -> Family {
+        Family::of(self.address.ip())
     }
 
-    pub(super) const fn is_unreachable(&self) -> bool {
-        matches!(self.state, State::Unreachable)
+    pub(super) const fn is_reachable(&self) -> bool {
+        self.reachable_since().is_some()
+    }
+
+    pub(super) fn is_decided(&self) -> bool {
+        self.state != State::Unproven
     }
 
     pub(super) const fn reachable_since(&self) -> Option<Instant> {
@@ -115,273 +143,205 @@ impl AddressCheck {
         }
     }
 
-    pub(super) const fn is_checking(&self) -> bool {
-        self.check.is_some()
+    pub(super) const fn check(&self) -> Option<Check> {
+        self.check
     }
 
     pub(super) const fn due(&self) -> Instant {
         self.due
     }
 
-    /// Number of known results that came through helpers of the same group.
-    pub(super) fn results_through(&self, helper: IpAddr, grouping: Grouping) -> usize {
-        let helpers = self.proofs.iter().map(|(helper, _)| helper);
-        let same = |known: &&IpAddr| grouping.of(**known) == grouping.of(helper);
-        helpers.chain(&self.missed_probes).filter(same).count()
+    pub(super) fn progress(&self, now: Instant) -> ProbeProgress {
+        let is_running = self.check.is_some() || !self.awaits_helper && self.due <= now + RETRY_DELAY;
+        match self.state {
+            State::Reachable { .. } => ProbeProgress::Heard,
+            State::Unreachable => ProbeProgress::Silent,
+            State::Unproven if is_running && !self.proofs.is_empty() => ProbeProgress::Heard,
+            State::Unproven if !self.missed_probes.is_empty() => ProbeProgress::Silent,
+            State::Unproven if is_running => ProbeProgress::Asked,
+            State::Unproven if !self.proofs.is_empty() => ProbeProgress::TooFew,
+            State::Unproven => ProbeProgress::Unclear,
+        }
     }
 
     /// Whether a probe through this helper can improve the proof. Once enough targets have reached the address, only
     /// a helper of another group is missing.
     pub(super) fn can_gain_from(&self, helper: IpAddr, grouping: Grouping) -> bool {
-        let probers = self.proofs.iter().map(|(_, prober)| grouping.of(*prober));
-        let is_new = || {
-            let mut helpers = self.proofs.iter().map(|(helper, _)| grouping.of(*helper));
-            helpers.all(|known| known != grouping.of(helper))
-        };
-        self.is_reachable() || different(probers) < QUORUM || is_new()
+        self.is_reachable()
+            || grouping.count(self.proofs.iter().map(|proof| proof.target)) < QUORUM
+            || !self.proof_helpers().any(|known| grouping.is_same(known, helper))
     }
 
-    /// A helper that is asked only if no other one is available.
-    pub(super) const fn avoids(&self) -> Option<NodeId> {
-        self.avoid
+    /// Lower is better: the helper of the last inconclusive probe comes last, the others by the number of results
+    /// that came through their group.
+    pub(super) fn rank_helper(&self, id: NodeId, ip: IpAddr, grouping: Grouping) -> (bool, usize) {
+        let helpers = self.proof_helpers().chain(self.missed_probes.iter().copied());
+        let results = helpers.filter(|known| grouping.is_same(*known, ip)).count();
+        (self.avoid == Some(id), results)
     }
 
-    pub(super) fn check(&mut self, nonce: [u8; 16], helper: NodeId, at: IpAddr, until: Instant) {
-        self.awaits_helper = false;
+    pub(super) fn start_check(&mut self, now: Instant, nonce: [u8; 16], helper: NodeId, helper_ip: IpAddr) {
         self.check = Some(Check {
             nonce,
             helper,
-            at,
+            helper_ip,
             delegated: false,
         });
-        self.due = until;
-    }
-
-    pub(super) fn awaits(&self, nonce: [u8; 16]) -> bool {
-        self.check.as_ref().is_some_and(|check| check.nonce == nonce)
-    }
-
-    /// Address of the current helper.
-    pub(super) fn helper_at(&self) -> Option<IpAddr> {
-        self.check.as_ref().map(|check| check.at)
-    }
-
-    /// The helper has passed on the check. Returns the helper.
-    pub(super) fn await_probe(&mut self, until: Instant) -> Option<NodeId> {
-        let check = self.check.as_mut()?;
-        check.delegated = true;
-        self.due = until;
-        Some(check.helper)
+        (self.due, self.awaits_helper) = (now + ANSWER_TIMEOUT, false);
     }
 
     /// No helper is available until then. A wait of a few seconds counts as an ordinary pause.
-    pub(super) fn wait(&mut self, now: Instant, until: Instant) {
+    pub(super) fn postpone(&mut self, now: Instant, until: Instant) {
         (self.due, self.awaits_helper) = (until, until > now + RETRY_DELAY);
     }
 
-    /// A helper became available.
-    pub(super) const fn stop_waiting(&mut self, now: Instant) {
+    pub(super) const fn on_new_helper(&mut self, now: Instant) {
         if self.awaits_helper {
             (self.due, self.awaits_helper) = (now, false);
         }
     }
 
-    /// The check was refused. Returns the helper. While the address is unproven, another helper is asked at once: a
-    /// joining node waits for the result.
-    pub(super) fn give_up(&mut self, now: Instant, rng: &mut KeyedRng) -> Option<NodeId> {
-        let check = self.check.take()?;
-        self.schedule(
-            now,
-            if self.is_reachable() {
-                REACHABLE_RETRY_DELAY
-            } else {
-                FAST_RETRY
-            },
-            rng,
-        );
-        Some(check.helper)
-    }
-
-    /// What a joining node can expect of this address.
-    pub(super) fn probe_progress(&self, now: Instant) -> ProbeProgress {
-        let is_running = self.is_checking() || !self.awaits_helper && self.due <= now + RETRY_DELAY;
-        match self.state {
-            State::Reachable { .. } => ProbeProgress::Heard,
-            State::Unproven if is_running && !self.proofs.is_empty() => ProbeProgress::Heard,
-            State::Unproven if is_running && self.missed_probes.is_empty() => ProbeProgress::Asked,
-            State::Unproven if !self.missed_probes.is_empty() => ProbeProgress::Silent,
-            State::Unproven if !self.proofs.is_empty() => ProbeProgress::TooFew,
-            State::Unproven => ProbeProgress::Unclear,
-            State::Unreachable => ProbeProgress::Silent,
+    pub(super) fn on_delegated(&mut self, now: Instant) {
+        if let Some(check) = &mut self.check {
+            check.delegated = true;
+            self.due = now + PROBE_TIMEOUT;
         }
     }
 
-    /// The probe came from a contacted host. It does not count as a try, and another helper may choose another
-    /// target. A proven address without missing probes waits for its next regular check.
-    pub(super) fn void(&mut self, now: Instant, rng: &mut KeyedRng) {
-        let Some(check) = self.check.take() else {
-            return;
+    /// While the address is unproven, another helper is asked at once: a joining node waits for the result.
+    pub(super) fn on_refused(&mut self, now: Instant, rng: &mut KeyedRng) {
+        self.check = None;
+        let retry = match self.is_reachable() {
+            true => REACHABLE_RETRY_DELAY,
+            false => FAST_RETRY,
         };
-        self.avoid = Some(check.helper);
+        self.schedule(now, retry, rng);
+    }
+
+    /// A probe that proves nothing is not counted as a try, and another helper may choose another target. A proven
+    /// address without missing probes waits for its next regular check.
+    pub(super) fn on_inconclusive_probe(&mut self, now: Instant, helper: NodeId, rng: &mut KeyedRng) {
+        (self.check, self.avoid) = (None, Some(helper));
         if self.is_reachable() && self.missed_probes.is_empty() {
-            return self.schedule(now, REACHABLE_RETRY_DELAY, rng);
-        }
-        self.back_off_inconclusive(now, rng);
-    }
-
-    /// The next check is soon, unless several in a row added nothing: then only another helper can.
-    fn back_off_inconclusive(&mut self, now: Instant, rng: &mut KeyedRng) {
-        self.void = self.void.saturating_add(1);
-        let doubled = self.void.saturating_sub(INCONCLUSIVE_BEFORE_BACKOFF).min(8);
-        let pause = (FAST_RETRY * (1 << doubled)).min(INCONCLUSIVE_BACKOFF_LIMIT);
-        (self.due, self.awaits_helper) = (now + rng.with_jitter(pause), pause >= RETRY_DELAY);
-    }
-
-    /// A probe came from an uncontacted host.
-    pub(super) fn proven(
-        &mut self,
-        now: Instant,
-        from: IpAddr,
-        grouping: Grouping,
-        rng: &mut KeyedRng,
-    ) -> Option<Change> {
-        let check = self.check.take()?;
-        self.add(now, (check.at, from), grouping, rng)
-    }
-
-    /// An unsolicited connection arrived. The current check continues.
-    pub(super) fn called(
-        &mut self,
-        now: Instant,
-        from: IpAddr,
-        grouping: Grouping,
-        rng: &mut KeyedRng,
-    ) -> Option<Change> {
-        let (check, due) = (self.check.take(), self.due);
-        let change = self.add(now, (from, from), grouping, rng);
-        if check.is_some() {
-            (self.check, self.due) = (check, due);
-        }
-        change
-    }
-
-    fn add(
-        &mut self,
-        now: Instant,
-        proof: (IpAddr, IpAddr),
-        grouping: Grouping,
-        rng: &mut KeyedRng,
-    ) -> Option<Change> {
-        self.missed_probes.clear();
-        self.avoid = None;
-        let alike = |known: &(IpAddr, IpAddr)| {
-            grouping.of(known.0) == grouping.of(proof.0) && grouping.of(known.1) == grouping.of(proof.1)
-        };
-        let is_new = !self.proofs.iter().any(alike);
-        self.proofs.retain(|known| !alike(known));
-        if self.proofs.len() >= MAX_PROOFS {
-            self.proofs.remove(0);
-        }
-        self.proofs.push(proof);
-        let helpers = self.proofs.iter().map(|(helper, _)| grouping.of(*helper));
-        let probers = self.proofs.iter().map(|(_, prober)| grouping.of(*prober));
-        let change =
-            !self.is_reachable() && different(probers) >= QUORUM && different(helpers) >= HELPER_QUORUM;
-        if change {
-            self.state = State::Reachable { since: now };
-            self.pause = SHORT_INTERVAL;
-        }
-        if self.is_reachable() {
-            self.tries = 0;
-        }
-        if is_new || self.is_reachable() {
-            self.void = 0;
-            self.schedule(now, FAST_RETRY, rng);
+            self.schedule(now, REACHABLE_RETRY_DELAY, rng);
         } else {
             self.back_off_inconclusive(now, rng);
         }
-        change.then_some(Change::Up)
     }
 
-    /// The current check timed out. Returns the change of state, and the helper if it did not answer.
-    pub(super) fn silence(
+    pub(super) fn on_probe(
         &mut self,
         now: Instant,
+        helper: IpAddr,
+        target: IpAddr,
         grouping: Grouping,
         rng: &mut KeyedRng,
-    ) -> (Option<Change>, Option<NodeId>) {
-        let Some(check) = self.check.take() else {
-            return (None, None);
-        };
-        self.avoid = None;
-        if !check.delegated {
-            self.schedule(
-                now,
-                if self.is_reachable() {
-                    REACHABLE_RETRY_DELAY
-                } else {
-                    FAST_RETRY
-                },
-                rng,
-            );
-            return (None, Some(check.helper));
+    ) {
+        self.check = None;
+        self.add_proof(now, Proof { helper, target }, grouping, rng);
+    }
+
+    /// The peer counts as helper and target. A running check continues.
+    pub(super) fn on_inbound_connection(
+        &mut self,
+        now: Instant,
+        from: IpAddr,
+        grouping: Grouping,
+        rng: &mut KeyedRng,
+    ) {
+        let (helper, target, due) = (from, from, self.due);
+        self.add_proof(now, Proof { helper, target }, grouping, rng);
+        if self.check.is_some() {
+            self.due = due;
         }
-        // One helper could add any number; no more than decide are kept.
+    }
+
+    pub(super) fn on_check_timeout(&mut self, now: Instant, grouping: Grouping, rng: &mut KeyedRng) {
+        self.avoid = None;
+        let Some(check) = self.check.take().filter(|check| check.delegated) else {
+            return self.on_refused(now, rng);
+        };
+        // One helper could add any number, so only the latest ones are kept.
         if self.missed_probes.len() >= QUORUM {
             self.missed_probes.remove(0);
         }
-        self.missed_probes.push(check.at);
-        let helpers = self.missed_probes.iter().map(|helper| grouping.of(*helper));
-        let lost = self.missed_probes.len() >= QUORUM && different(helpers) >= HELPER_QUORUM;
-        let change = (lost && self.is_reachable()).then_some(Change::Down);
-        if lost {
+        self.missed_probes.push(check.helper_ip);
+        let helpers = grouping.count(self.missed_probes.iter().copied());
+        if self.missed_probes.len() >= QUORUM && helpers >= HELPER_QUORUM {
+            tracing::debug!(address = %self.address, "this address is unreachable");
             self.state = State::Unreachable;
             self.proofs.clear();
             self.missed_probes.clear();
             self.tries = 0;
         }
-        let soon = match self.state {
+        let retry = match self.state {
             State::Reachable { .. } => REACHABLE_RETRY_DELAY,
             // The helper may lie, or its target may not probe.
             State::Unproven if self.missed_probes.len() == 1 => FAST_RETRY,
             State::Unproven | State::Unreachable => RETRY_DELAY,
         };
-        self.schedule(now, soon, rng);
-        (change, None)
+        self.schedule(now, retry, rng);
     }
 
-    /// Schedules the next check: after `soon` while the result is open, for a limited number of tries.
-    fn schedule(&mut self, now: Instant, soon: Duration, rng: &mut KeyedRng) {
-        let undecided = match self.state {
+    fn proof_helpers(&self) -> impl Iterator<Item = IpAddr> {
+        self.proofs.iter().map(|proof| proof.helper)
+    }
+
+    fn add_proof(&mut self, now: Instant, proof: Proof, grouping: Grouping, rng: &mut KeyedRng) {
+        self.missed_probes.clear();
+        self.avoid = None;
+        let is_duplicate = |known: &Proof| {
+            grouping.is_same(known.helper, proof.helper) && grouping.is_same(known.target, proof.target)
+        };
+        let is_new = !self.proofs.iter().any(is_duplicate);
+        self.proofs.retain(|known| !is_duplicate(known));
+        if self.proofs.len() >= MAX_PROOFS {
+            self.proofs.remove(0);
+        }
+        self.proofs.push(proof);
+        let targets = grouping.count(self.proofs.iter().map(|proof| proof.target));
+        if !self.is_reachable() && targets >= QUORUM && grouping.count(self.proof_helpers()) >= HELPER_QUORUM
+        {
+            tracing::debug!(address = %self.address, "this address is reachable");
+            self.state = State::Reachable { since: now };
+            self.backoff = SHORT_INTERVAL;
+        }
+        if is_new || self.is_reachable() {
+            self.inconclusive = 0;
+            self.schedule(now, FAST_RETRY, rng);
+        } else {
+            self.back_off_inconclusive(now, rng);
+        }
+    }
+
+    /// The next check is soon, unless several in a row added nothing: then only another helper can.
+    fn back_off_inconclusive(&mut self, now: Instant, rng: &mut KeyedRng) {
+        self.inconclusive = self.inconclusive.saturating_add(1);
+        let doublings = self.inconclusive.saturating_sub(INCONCLUSIVE_BEFORE_BACKOFF);
+        let pause = (FAST_RETRY * (1 << doublings.min(8))).min(INCONCLUSIVE_BACKOFF_LIMIT);
+        (self.due, self.awaits_helper) = (now + rng.with_jitter(pause), pause >= RETRY_DELAY);
+    }
+
+    /// Schedules the next check: after `retry` while the result is open, for a limited number of tries.
+    fn schedule(&mut self, now: Instant, retry: Duration, rng: &mut KeyedRng) {
+        let is_open = match self.state {
             State::Unproven => true,
             State::Reachable { .. } => !self.missed_probes.is_empty(),
             State::Unreachable => !(self.proofs.is_empty() && self.missed_probes.is_empty()),
         };
-        let is_running = undecided && self.tries < TRIES_BEFORE_BACKOFF;
-        let after = if is_running {
-            self.tries += 1;
-            soon
-        } else {
-            self.tries = 0;
-            match self.state {
-                State::Reachable { since } if now.since(since) < LONG_INTERVAL => SHORT_INTERVAL,
-                State::Reachable { .. } => LONG_INTERVAL,
-                State::Unproven | State::Unreachable => {
-                    let pause = self.pause;
-                    self.pause = (pause * 2).min(LONG_INTERVAL);
-                    pause
-                }
+        let retries = is_open && self.tries < TRIES_BEFORE_BACKOFF;
+        self.tries = if retries { self.tries + 1 } else { 0 };
+        let pause = match self.state {
+            _ if retries => retry,
+            State::Reachable { since } if now.since(since) < LONG_INTERVAL => SHORT_INTERVAL,
+            State::Reachable { .. } => LONG_INTERVAL,
+            State::Unproven | State::Unreachable => {
+                let doubled = (self.backoff * 2).min(LONG_INTERVAL);
+                std::mem::replace(&mut self.backoff, doubled)
             }
         };
         // The known helpers cannot complete the proof; another one might.
-        self.awaits_helper = undecided && !is_running && self.state == State::Unproven;
-        self.due = now + rng.with_jitter(after);
+        self.awaits_helper = !retries && self.state == State::Unproven;
+        self.due = now + rng.with_jitter(pause);
     }
-}
-
-fn different(subnets: impl Iterator<Item = IpAddr>) -> usize {
-    let mut subnets: Vec<_> = subnets.collect();
-    subnets.sort_unstable();
-    subnets.dedup();
-    subnets.len()
 }

@@ -1,5 +1,6 @@
 //! Groups hosts, so that one operator cannot count as several witnesses.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use crate::nat::prefix::{Family, host, subnet};
@@ -21,25 +22,25 @@ pub(super) enum Grouping {
 
 impl Grouping {
     /// The grouping for addresses of a family, given the addresses of the known servers.
-    pub(super) fn among(servers: impl Iterator<Item = IpAddr>, family: Family, scope: Scope) -> Self {
-        let (mut hosts, mut subnets) = (Vec::new(), Vec::new());
-        for server in servers.filter(|server| Family::of(*server) == family) {
-            let (host, subnet) = (host(server), subnet(server, scope));
-            if !hosts.contains(&host) {
-                hosts.push(host);
-            }
-            if !subnets.contains(&subnet) {
-                subnets.push(subnet);
-            }
-        }
-        match hosts.len() >= QUORUM && subnets.len() < QUORUM {
+    pub(super) fn among(servers: impl Iterator<Item = IpAddr> + Clone, family: Family, scope: Scope) -> Self {
+        let servers = servers.filter(|server| Family::of(*server) == family);
+        let subnets = Self::Subnets(scope);
+        match Self::Hosts.count(servers.clone()) >= QUORUM && subnets.count(servers) < QUORUM {
             true => Self::Hosts,
-            false => Self::Subnets(scope),
+            false => subnets,
         }
     }
 
-    /// The group of a host.
-    pub(super) fn of(self, ip: IpAddr) -> IpAddr {
+    pub(super) fn is_same(self, one: IpAddr, other: IpAddr) -> bool {
+        self.group(one) == self.group(other)
+    }
+
+    /// The number of distinct groups among these hosts.
+    pub(super) fn count(self, hosts: impl Iterator<Item = IpAddr>) -> usize {
+        hosts.map(|ip| self.group(ip)).collect::<BTreeSet<_>>().len()
+    }
+
+    fn group(self, ip: IpAddr) -> IpAddr {
         match self {
             Self::Subnets(scope) => subnet(ip, scope),
             Self::Hosts => host(ip),

@@ -61,40 +61,57 @@ impl Node {
         };
         for n in 0..helpers {
             let ip = [20, n as u8, 0, 1].into();
-            node.feed(Event::HelperKnown { helper: id(n), ip });
+            node.add_helper(id(n), ip);
             node.send(ip);
         }
-        node.feed(Event::Addresses(vec![socket(US)]));
+        node.set_addresses(vec![socket(US)]);
         node
     }
 
-    fn feed(&mut self, event: Event) -> Vec<Action> {
-        let mut out = Vec::new();
-        self.machine.handle(self.now, event, &mut out);
-        let roles = out.iter().filter_map(|action| match action {
-            Action::Role(role) => Some((self.now, *role)),
-            Action::Check { .. } | Action::Proven { .. } => None,
-        });
-        self.roles.extend(roles);
-        out
+    /// Passes an input to the state machine, and records a change of the role.
+    fn apply<T>(&mut self, input: impl FnOnce(&mut Reachability, Instant) -> T) -> T {
+        let output = input(&mut self.machine, self.now);
+        let role = self.machine.update_role(self.now);
+        self.roles.extend(role.map(|role| (self.now, role)));
+        output
+    }
+
+    fn timeout(&mut self) -> Vec<CheckRequest> {
+        self.apply(Reachability::on_timeout)
+    }
+
+    fn add_helper(&mut self, helper: NodeId, ip: IpAddr) {
+        self.apply(|machine, now| machine.add_helper(now, helper, ip));
+    }
+
+    fn set_addresses(&mut self, addresses: Vec<SocketAddr>) {
+        self.apply(|machine, now| machine.set_addresses(now, &addresses));
+    }
+
+    fn answer(&mut self, nonce: [u8; 16], delegated: bool) {
+        self.apply(|machine, now| machine.on_answer(now, nonce, delegated));
+    }
+
+    fn change_network(&mut self, only: Option<Family>) {
+        self.apply(|machine, _| machine.on_network_change(only));
+    }
+
+    fn enter_global_scope(&mut self) {
+        self.apply(|machine, _| machine.enter_global_scope());
     }
 
     fn send(&mut self, to: IpAddr) {
         self.contacted.note(self.now, to);
     }
 
-    fn probe(&mut self, from: SocketAddr, nonce: [u8; 16]) -> Vec<Action> {
+    fn probe(&mut self, from: SocketAddr, nonce: [u8; 16]) {
         let is_unsolicited = !self.contacted.contains(self.now, from.ip());
-        self.feed(Event::Probed {
-            from,
-            nonce,
-            is_unsolicited,
-        })
+        self.apply(|machine, now| machine.on_probe(now, from.ip(), nonce, is_unsolicited));
     }
 
-    fn call(&mut self, from: SocketAddr) -> Vec<Action> {
+    fn call(&mut self, from: SocketAddr) {
         let is_unsolicited = !self.contacted.contains(self.now, from.ip());
-        self.feed(Event::Called { from, is_unsolicited })
+        self.apply(|machine, now| machine.on_inbound_connection(now, from.ip(), is_unsolicited));
     }
 
     /// Runs until then in a network that answers at once.
@@ -102,26 +119,20 @@ impl Node {
         while let Some(due) = self.machine.poll_timeout().filter(|due| *due <= until) {
             assert!(due >= self.now, "time must not go back");
             self.now = due;
-            let out = self.feed(Event::Timeout);
+            let out = self.timeout();
             assert!(
                 self.machine.poll_timeout().is_none_or(|next| next > due),
                 "the timer is not in the future"
             );
-            for action in out {
-                let Action::Check {
-                    helper,
-                    nonce,
-                    address,
-                } = action
-                else {
-                    continue;
-                };
+            for CheckRequest {
+                helper,
+                nonce,
+                address,
+            } in out
+            {
                 self.checks += 1;
                 assert_eq!(address, socket(US));
-                self.feed(Event::Answered {
-                    nonce,
-                    delegated: true,
-                });
+                self.answer(nonce, true);
                 if !world.open || helper < id(world.liars) {
                     continue;
                 }
@@ -178,7 +189,7 @@ fn probes_from_contacted_hosts_prove_nothing() {
         (node.machine.role(), node.machine.reachable().count()),
         (Role::Client, 0)
     );
-    assert!(node.machine.void() > 3);
+    assert!(node.checks > 3);
 }
 
 #[test]
@@ -186,34 +197,37 @@ fn targets_beside_their_helper_and_contacted_callers_prove_nothing() {
     let mut node = Node::new(4);
     while node.checks < 30 {
         node.now = node.machine.poll_timeout().unwrap();
-        for action in node.feed(Event::Timeout) {
-            let Action::Check { helper, nonce, .. } = action else {
-                continue;
-            };
+        for CheckRequest { helper, nonce, .. } in node.timeout() {
             node.checks += 1;
             let beside = [20, helper.to_key().to_limbs()[0] as u8, 0, 99];
             node.probe((beside, 5000).into(), nonce);
         }
     }
-    assert_eq!(node.machine.void(), 30);
+    assert_eq!(node.machine.probe_progress(node.now), ProbeProgress::Unclear);
     for n in 0..4 {
         let from = SocketAddr::from(([20, n, 0, 1], 9));
         node.send(from.ip());
         node.call(from);
     }
-    assert_eq!((node.machine.reachable().count(), node.machine.void()), (0, 34));
+    assert_eq!(
+        (
+            node.machine.reachable().count(),
+            node.machine.probe_progress(node.now)
+        ),
+        (0, ProbeProgress::Unclear)
+    );
 }
 
 #[test]
 fn only_helpers_of_the_same_family_are_asked() {
     let mut node = Node::new(0);
     let ip = "2001:db8:9::1".parse().unwrap();
-    node.feed(Event::HelperKnown { helper: id(1), ip });
+    node.add_helper(id(1), ip);
     node.run(at(60), OPEN);
     assert_eq!(node.checks, 0);
-    node.feed(Event::Addresses(vec![socket("[2001:db8::7]:4001")]));
+    node.set_addresses(vec![socket("[2001:db8::7]:4001")]);
     node.now = node.machine.poll_timeout().unwrap();
-    assert!(matches!(node.feed(Event::Timeout)[..], [Action::Check { .. }]));
+    assert!(matches!(node.timeout()[..], [_]));
 }
 
 #[test]
@@ -238,7 +252,7 @@ fn helpers_in_one_subnet_cannot_decide_the_role() {
     let mut node = Node::new(3);
     node.run(at(120), OPEN);
     for n in 1..3 {
-        node.feed(Event::HelperGone { helper: id(n) });
+        node.machine.remove_helper(id(n));
     }
     node.run(at(4 * 3600), World { liars: 1, ..OPEN });
     assert_eq!(
@@ -304,7 +318,7 @@ fn the_third_missing_probe_makes_an_address_unreachable() {
 fn a_server_stays_one_while_another_address_is_reachable() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
-    node.feed(Event::Addresses(vec![socket(US), socket("[2001:db8::7]:4001")]));
+    node.set_addresses(vec![socket(US), socket("[2001:db8::7]:4001")]);
     let before = node.checks;
     while node.checks < before + 2 {
         let due = node.machine.poll_timeout().unwrap();
@@ -327,14 +341,11 @@ fn a_server_stays_one_while_another_address_is_reachable() {
 fn a_network_change_ends_server_mode_until_a_new_proof() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
-    let out = node.feed(Event::NetworkChanged);
-    let lost = Action::Proven {
-        address: socket(US),
-        reachable: false,
-    };
-    assert_eq!(out, [lost, Action::Role(Role::Client)]);
+    node.change_network(None);
+    assert_eq!(node.machine.reachable().count(), 0);
+    assert_eq!(node.roles.last(), Some(&(at(200), Role::Client)));
     assert_eq!(node.machine.poll_timeout(), None);
-    node.feed(Event::Addresses(vec![socket(US)]));
+    node.set_addresses(vec![socket(US)]);
     node.run(at(400), OPEN);
     assert_eq!(node.machine.role(), Role::Server);
 }
@@ -352,7 +363,7 @@ fn unsolicited_connections_count_like_probes() {
     assert_eq!(node.machine.role(), Role::Server);
 
     let mut node = Node::new(0);
-    node.feed(Event::Addresses(vec![socket(US), socket("198.51.100.7:5000")]));
+    node.set_addresses(vec![socket(US), socket("198.51.100.7:5000")]);
     for n in 0..9 {
         node.call(socket(&format!("40.{n}.0.1:9")));
     }
@@ -393,16 +404,13 @@ fn fixed_roles_and_the_first_node_need_no_proof() {
         "the presumption is not disproved"
     );
     for n in 0..4 {
-        alone.feed(Event::HelperKnown {
-            helper: id(n),
-            ip: [20, n as u8, 0, 1].into(),
-        });
+        alone.add_helper(id(n), [20, n as u8, 0, 1].into());
     }
     alone.run(at(7200), FILTERED);
     assert_eq!(alone.machine.role(), Role::Client);
 
     let mut private = Node::with(ReachabilityConfig::default(), Scope::Any, false, 4);
-    private.feed(Event::NetworkChanged);
+    private.change_network(None);
     private.run(at(300), FILTERED);
     assert_eq!(private.machine.role(), Role::Server);
 }
@@ -413,7 +421,7 @@ fn a_lost_family_ends_server_mode_only_without_another_proven_address() {
         let mut node = Node::new(4);
         node.run(at(200), OPEN);
         assert_eq!(node.machine.role(), Role::Server);
-        node.feed(Event::FamilyChanged(family));
+        node.change_network(Some(family));
         assert_eq!(node.machine.role(), left, "{family:?}");
     }
 }
@@ -422,13 +430,13 @@ fn a_lost_family_ends_server_mode_only_without_another_proven_address() {
 fn a_proven_address_stays_when_it_is_no_longer_observed() {
     let mut node = Node::new(4);
     node.run(at(200), OPEN);
-    node.feed(Event::Addresses(vec![]));
+    node.set_addresses(vec![]);
     assert_eq!(
         (node.machine.role(), node.machine.reachable().count()),
         (Role::Server, 1)
     );
     node.run(at(900), FILTERED);
-    node.feed(Event::Addresses(vec![]));
+    node.set_addresses(vec![]);
     assert_eq!(
         (node.machine.role(), node.machine.poll_timeout()),
         (Role::Client, None)
@@ -440,9 +448,9 @@ fn addresses_and_helpers_are_bounded() {
     let mut node = Node::new(200);
     assert_eq!(node.machine.helpers.len(), MAX_HELPERS);
     let many = (2000..3000).map(|port| SocketAddr::from(([198, 51, 100, 7], port)));
-    node.feed(Event::Addresses(many.collect()));
+    node.set_addresses(many.collect());
     assert_eq!(node.machine.addresses.len(), MAX_CHECKED);
-    node.feed(Event::Addresses(vec![socket("10.0.0.1:4001")]));
+    node.set_addresses(vec![socket("10.0.0.1:4001")]);
     assert_eq!(node.machine.addresses.len(), 0);
 }
 

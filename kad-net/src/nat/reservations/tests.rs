@@ -12,11 +12,36 @@ fn id(n: u64) -> NodeId {
     NodeId::from_limbs([n, 0, 0, 0])
 }
 
-fn known(n: u64, subnet: u8, millis: u64) -> Event {
-    Event::RelayKnown {
+/// An input to [`Reservations`], as data that the property test can generate.
+#[derive(Debug, Clone, Copy)]
+enum Input {
+    Needed(bool),
+    RelayKnown {
+        relay: NodeId,
+        at: SocketAddr,
+        rtt: Duration,
+    },
+    RelayGone {
+        relay: NodeId,
+    },
+    Granted {
+        relay: NodeId,
+        lifetime: Duration,
+    },
+    Busy {
+        relay: NodeId,
+    },
+    Refused {
+        relay: NodeId,
+    },
+    NetworkChanged,
+    Timeout,
+}
+
+fn known(n: u64, subnet: u8, millis: u64) -> Input {
+    Input::RelayKnown {
         relay: id(n),
         at: ([20, subnet, 0, n as u8], 4001).into(),
-        also: None,
         rtt: Duration::from_millis(millis),
     }
 }
@@ -28,23 +53,32 @@ impl Node {
         Self(Reservations::new(Scope::Global, &[1; 32]), at(0))
     }
 
-    fn feed(&mut self, event: Event) -> Vec<Action> {
-        let mut out = Vec::new();
-        self.0.handle(self.1, event, &mut out);
-        out
+    fn feed(&mut self, event: Input) -> Vec<Request> {
+        let Self(ref mut machine, now) = *self;
+        match event {
+            Input::Needed(needed) => machine.set_needed(needed),
+            Input::RelayKnown { relay, at, rtt } => machine.add_relay(relay, at, None, rtt),
+            Input::RelayGone { relay } => machine.remove_relay(relay),
+            Input::Granted { relay, lifetime } => machine.on_granted(now, relay, lifetime),
+            Input::Busy { relay } => machine.on_busy(now, relay),
+            Input::Refused { relay } => machine.on_refused(now, relay),
+            Input::NetworkChanged => machine.on_network_change(now),
+            Input::Timeout => machine.on_timeout(now),
+        }
+        machine.poll_requests(now)
     }
 
-    fn grant(&mut self, n: u64) -> Vec<Action> {
-        self.feed(Event::Granted {
+    fn grant(&mut self, n: u64) -> Vec<Request> {
+        self.feed(Input::Granted {
             relay: id(n),
             lifetime: HOUR,
         })
     }
 
     /// Advances to the next timeout.
-    fn wait(&mut self) -> Vec<Action> {
+    fn wait(&mut self) -> Vec<Request> {
         self.1 = self.0.poll_timeout().expect("a timer is armed");
-        let out = self.feed(Event::Timeout);
+        let out = self.feed(Input::Timeout);
         assert!(
             self.0.poll_timeout().is_none_or(|next| next > self.1),
             "the timer is not in the future"
@@ -58,7 +92,7 @@ impl Node {
         for n in 1..=5 {
             node.feed(known(n, n as u8, 10 * n));
         }
-        node.feed(Event::Needed(true));
+        node.feed(Input::Needed(true));
         for n in 1..=3 {
             node.grant(n);
         }
@@ -71,16 +105,15 @@ impl Node {
     }
 }
 
-const fn reserve(relay: NodeId) -> Action {
-    Action::Reserve { relay }
+const fn reserve(relay: NodeId) -> Request {
+    Request::Reserve { relay }
 }
 
 #[test]
 fn a_node_reserves_in_both_ip_families() {
-    let six = |n: u64| Event::RelayKnown {
+    let six = |n: u64| Input::RelayKnown {
         relay: id(n),
         at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
-        also: None,
         rtt: Duration::from_millis(100 * n),
     };
     let mut node = Node::new();
@@ -91,45 +124,44 @@ fn a_node_reserves_in_both_ip_families() {
         node.feed(six(n));
     }
     assert_eq!(
-        node.feed(Event::Needed(true)),
+        node.feed(Input::Needed(true)),
         [reserve(id(1)), reserve(id(5)), reserve(id(2))]
     );
     for n in [1, 5, 2] {
         node.grant(n);
     }
     // Each family keeps its reservation, whichever relay is lost.
-    assert_eq!(node.feed(Event::RelayGone { relay: id(5) })[0], reserve(id(6)));
+    assert_eq!(node.feed(Input::RelayGone { relay: id(5) })[0], reserve(id(6)));
     node.grant(6);
-    node.feed(Event::RelayGone { relay: id(6) });
-    node.feed(Event::RelayGone { relay: id(1) });
+    node.feed(Input::RelayGone { relay: id(6) });
+    node.feed(Input::RelayGone { relay: id(1) });
     assert_eq!(node.held(), [2], "the others are requested");
 
     // All reservations are in one family when the first relay of the other one appears.
     let mut settled = Node::settled();
     assert_eq!(
         settled.feed(six(6)),
-        [Action::Release { relay: id(3) }, reserve(id(6))]
+        [Request::Release { relay: id(3) }, reserve(id(6))]
     );
     // It refuses, so the next relay takes its place.
-    assert_eq!(settled.feed(Event::Refused { relay: id(6) }), [reserve(id(4))]);
+    assert_eq!(settled.feed(Input::Refused { relay: id(6) }), [reserve(id(4))]);
 }
 
 #[test]
 fn a_refusing_relay_does_not_satisfy_the_need_for_its_family() {
-    let six = |n: u64| Event::RelayKnown {
+    let six = |n: u64| Input::RelayKnown {
         relay: id(n),
         at: ([0x2001, 0xdb8, n as u16, 0, 0, 0, 0, 1], 4001).into(),
-        also: None,
         rtt: Duration::from_millis(10),
     };
     let mut node = Node::new();
     assert!(!node.0.lacks_family(node.1, Family::V6), "no relay is needed");
-    node.feed(Event::Needed(true));
+    node.feed(Input::Needed(true));
     assert!(node.0.lacks_family(node.1, Family::V6));
     assert_eq!(node.feed(six(1)), [reserve(id(1))]);
     assert!(!node.0.lacks_family(node.1, Family::V6), "a request is in flight");
     assert!(node.0.lacks_family(node.1, Family::V4));
-    node.feed(Event::Refused { relay: id(1) });
+    node.feed(Input::Refused { relay: id(1) });
     assert!(node.0.lacks_family(node.1, Family::V6));
     node.feed(six(2));
     node.grant(2);
@@ -149,7 +181,7 @@ fn the_nearest_relays_in_three_subnets_are_asked() {
     ] {
         assert_eq!(node.feed(known(n, subnet, millis)), []);
     }
-    let out = node.feed(Event::Needed(true));
+    let out = node.feed(Input::Needed(true));
     assert_eq!(out, [reserve(id(1)), reserve(id(5)), reserve(id(3))]);
     assert_eq!(node.grant(5), []);
     assert_eq!(node.held(), [5]);
@@ -160,11 +192,11 @@ fn the_backoff_of_a_busy_relay_doubles_up_to_ten_minutes() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
     node.feed(known(2, 2, 20));
-    assert_eq!(node.feed(Event::Needed(true)), [reserve(id(1)), reserve(id(2))]);
+    assert_eq!(node.feed(Input::Needed(true)), [reserve(id(1)), reserve(id(2))]);
     node.grant(2);
     let backoff = |node: &mut Node| {
         let busy = node.1;
-        node.feed(Event::Busy { relay: id(1) });
+        node.feed(Input::Busy { relay: id(1) });
         loop {
             let asked = node.wait();
             if asked.contains(&reserve(id(2))) {
@@ -197,9 +229,9 @@ fn the_next_relay_replaces_a_busy_one() {
     for n in 1..=4 {
         node.feed(known(n, n as u8, 10 * n));
     }
-    let asked = node.feed(Event::Needed(true));
+    let asked = node.feed(Input::Needed(true));
     assert_eq!(asked, [reserve(id(1)), reserve(id(2)), reserve(id(3))]);
-    assert_eq!(node.feed(Event::Busy { relay: id(1) }), [reserve(id(4))]);
+    assert_eq!(node.feed(Input::Busy { relay: id(1) }), [reserve(id(4))]);
 }
 
 #[test]
@@ -209,12 +241,12 @@ fn a_reservation_survives_busy_renewals_until_it_expires() {
     while node.held().contains(&1) {
         for action in node.wait() {
             match action {
-                Action::Reserve { relay } if relay == id(1) => {
+                Request::Reserve { relay } if relay == id(1) => {
                     asked += 1;
-                    node.feed(Event::Busy { relay });
+                    node.feed(Input::Busy { relay });
                 }
-                Action::Reserve { relay } => {
-                    node.feed(Event::Granted {
+                Request::Reserve { relay } => {
+                    node.feed(Input::Granted {
                         relay,
                         lifetime: HOUR,
                     });
@@ -237,12 +269,12 @@ fn reservations_are_renewed_at_half_of_their_lifetime() {
     let mut renewed = Vec::new();
     while renewed.len() < 3 {
         for action in node.wait() {
-            let Action::Reserve { relay } = action else {
+            let Request::Reserve { relay } = action else {
                 panic!("{action:?}")
             };
             renewed.push(node.1);
             assert_eq!(
-                node.feed(Event::Granted {
+                node.feed(Input::Granted {
                     relay,
                     lifetime: HOUR
                 }),
@@ -262,8 +294,8 @@ fn reservations_are_renewed_at_half_of_their_lifetime() {
 #[test]
 fn a_lost_refusing_or_silent_relay_is_replaced() {
     let mut node = Node::settled();
-    assert_eq!(node.feed(Event::RelayGone { relay: id(1) }), [reserve(id(4))]);
-    assert_eq!(node.feed(Event::Refused { relay: id(4) }), [reserve(id(5))]);
+    assert_eq!(node.feed(Input::RelayGone { relay: id(1) }), [reserve(id(4))]);
+    assert_eq!(node.feed(Input::Refused { relay: id(4) }), [reserve(id(5))]);
     assert_eq!(node.held(), [2, 3]);
     assert_eq!(node.wait(), [], "the last relay is silent");
     assert_eq!(node.1, at(10));
@@ -280,7 +312,7 @@ fn a_refused_renewal_ends_the_reservation() {
         node.grant(1);
         node.grant(3);
     }
-    let out = node.feed(Event::Refused { relay: id(2) });
+    let out = node.feed(Input::Refused { relay: id(2) });
     assert!(out.contains(&reserve(id(4))), "{out:?}");
     assert_eq!(node.held(), [1, 3]);
 }
@@ -293,9 +325,9 @@ fn a_clearly_nearer_relay_takes_over_at_renewal() {
     for _ in 0..3 {
         for action in node.wait() {
             match action {
-                Action::Release { relay } => released.push(relay),
-                Action::Reserve { relay } => {
-                    node.feed(Event::Granted {
+                Request::Release { relay } => released.push(relay),
+                Request::Reserve { relay } => {
+                    node.feed(Input::Granted {
                         relay,
                         lifetime: HOUR,
                     });
@@ -310,14 +342,14 @@ fn a_clearly_nearer_relay_takes_over_at_renewal() {
 #[test]
 fn a_server_releases_its_reservations() {
     let mut node = Node::settled();
-    let out = node.feed(Event::Needed(false));
-    let released = [1, 2, 3].map(|n| Action::Release { relay: id(n) });
+    let out = node.feed(Input::Needed(false));
+    let released = [1, 2, 3].map(|n| Request::Release { relay: id(n) });
     assert_eq!(out, released);
     assert_eq!(node.held(), []);
     assert_eq!(node.0.poll_timeout(), None);
     assert_eq!(
         node.grant(1),
-        [Action::Release { relay: id(1) }],
+        [Request::Release { relay: id(1) }],
         "a late grant is released"
     );
 }
@@ -326,9 +358,9 @@ fn a_server_releases_its_reservations() {
 fn extreme_lifetimes_are_clamped() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
-    node.feed(Event::Needed(true));
+    node.feed(Input::Needed(true));
     for lifetime in [Duration::ZERO, Duration::MAX] {
-        node.feed(Event::Granted {
+        node.feed(Input::Granted {
             relay: id(1),
             lifetime,
         });
@@ -341,9 +373,9 @@ fn extreme_lifetimes_are_clamped() {
 fn a_network_change_ends_the_backoff_of_refusing_relays() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
-    node.feed(Event::Needed(true));
-    node.feed(Event::Refused { relay: id(1) });
-    assert_eq!(node.feed(Event::NetworkChanged), [reserve(id(1))]);
+    node.feed(Input::Needed(true));
+    node.feed(Input::Refused { relay: id(1) });
+    assert_eq!(node.feed(Input::NetworkChanged), [reserve(id(1))]);
 }
 
 #[test]
@@ -361,19 +393,19 @@ fn the_nearest_of_many_relays_are_remembered() {
     );
 }
 
-fn event() -> impl Strategy<Value = Event> {
+fn event() -> impl Strategy<Value = Input> {
     let relay = || (0u64..8).prop_map(id);
     prop_oneof![
-        any::<bool>().prop_map(Event::Needed),
+        any::<bool>().prop_map(Input::Needed),
         (0u64..8, 0u8..5, 1u64..300).prop_map(|(n, subnet, millis)| known(n, subnet, millis)),
-        relay().prop_map(|relay| Event::RelayGone { relay }),
-        (relay(), 0u64..9000).prop_map(|(relay, secs)| Event::Granted {
+        relay().prop_map(|relay| Input::RelayGone { relay }),
+        (relay(), 0u64..9000).prop_map(|(relay, secs)| Input::Granted {
             relay,
             lifetime: Duration::from_secs(secs)
         }),
-        relay().prop_map(|relay| Event::Refused { relay }),
-        relay().prop_map(|relay| Event::Busy { relay }),
-        Just(Event::NetworkChanged),
+        relay().prop_map(|relay| Input::Refused { relay }),
+        relay().prop_map(|relay| Input::Busy { relay }),
+        Just(Input::NetworkChanged),
     ]
 }
 
@@ -393,12 +425,12 @@ proptest! {
             }
             node.1 = until;
             // A relay that moves to another subnet may break the rule until its renewal.
-            if let Event::RelayKnown { relay, at, .. } = event
+            if let Input::RelayKnown { relay, at, .. } = event
                 && node.0.relays.iter().any(|known| known.id == relay && known.subnet != subnet(at.ip(), Scope::Global))
             {
                 continue;
             }
-            if let Event::Needed(now) = event {
+            if let Input::Needed(now) = event {
                 needed = now;
             }
             let out = node.feed(event);
@@ -421,12 +453,12 @@ fn a_client_is_short_of_relays_until_it_knows_six() {
     let mut node = Node::new();
     node.feed(known(1, 1, 10));
     assert!(!node.0.has_few_relays(), "no relay is needed");
-    node.feed(Event::Needed(true));
+    node.feed(Input::Needed(true));
     for n in 2..=6 {
         assert!(node.0.has_few_relays(), "with {}", n - 1);
         node.feed(known(n, n as u8, 10));
     }
     assert!(!node.0.has_few_relays());
-    node.feed(Event::RelayGone { relay: id(3) });
+    node.feed(Input::RelayGone { relay: id(3) });
     assert!(node.0.has_few_relays());
 }

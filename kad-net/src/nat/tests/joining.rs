@@ -77,18 +77,10 @@ impl Simulation {
             let mut machine = DialBack::new(Scope::Global, &[n as u8; 32]);
             // All others have dialled the first server, which has dialled none.
             let dialled = n != 0;
-            let known = (0..KNOWN).map(|_| pick(count)).filter(|other| *other != n);
-            let known = known.map(|other| dial_back::Event::TargetKnown {
-                target: server_id(other),
-                ip: socket(other, per_subnet).ip(),
-                dialled,
-            });
-            let own = dial_back::Event::OwnHost {
-                ip: socket(n, per_subnet).ip(),
-            };
-            for event in known.collect::<Vec<_>>().into_iter().chain([own]) {
-                machine.handle(Instant::ZERO, event, &mut Vec::new());
+            for other in (0..KNOWN).map(|_| pick(count)).filter(|other| *other != n) {
+                machine.add_target(server_id(other), socket(other, per_subnet).ip(), dialled);
             }
+            machine.set_own_host(socket(n, per_subnet).ip());
             servers.push(machine);
         }
         // One server in ten, but no bootstrap node.
@@ -132,21 +124,6 @@ impl Simulation {
         }
     }
 
-    fn feed(&mut self, n: usize, event: reachability::Event) {
-        let mut out = Vec::new();
-        self.newcomers[n].reachability.handle(self.now, event, &mut out);
-        for action in out {
-            if let reachability::Action::Check {
-                helper,
-                address,
-                nonce,
-            } = action
-            {
-                self.check(n, number(helper), address, nonce);
-            }
-        }
-    }
-
     fn check(&mut self, node: usize, helper: usize, address: SocketAddr, nonce: [u8; 16]) {
         let now = self.now;
         let newcomer = &mut self.newcomers[node];
@@ -162,8 +139,7 @@ impl Simulation {
         {
             let n = number(target);
             if self.useless[n] {
-                let gone = dial_back::Event::TargetGone { target };
-                self.servers[helper].handle(now, gone, &mut Vec::new());
+                self.servers[helper].remove_target(target);
             } else {
                 let (asked_by, probe) = (server_id(helper), Probe { to: address, nonce });
                 let accepted = self.servers[n].dial_back(now, asked_by, probe, DIAL_BACK_BYTES);
@@ -171,26 +147,21 @@ impl Simulation {
                 self.probe(n);
             }
         }
-        self.feed(node, reachability::Event::Answered { nonce, delegated });
+        self.newcomers[node].reachability.on_answer(now, nonce, delegated);
     }
 
     /// Sends the due probes of a server.
     fn probe(&mut self, n: usize) {
-        let mut out = Vec::new();
-        self.servers[n].handle(self.now, dial_back::Event::Timeout, &mut out);
-        for Probe { to, nonce } in out {
+        for Probe { to, nonce } in self.servers[n].due_probes(self.now) {
             let from = socket(n, self.per_subnet);
             let is_there = |newcomer: &Newcomer| IpAddr::V4(newcomer.nat.ip()) == to.ip();
             let node = self.newcomers.iter().position(is_there).expect("a node asked");
             let newcomer = &mut self.newcomers[node];
             if newcomer.nat.receive(self.now, from, to.port()) {
                 let is_unsolicited = !newcomer.contacted.contains(self.now, from.ip());
-                let probed = reachability::Event::Probed {
-                    from,
-                    nonce,
-                    is_unsolicited,
-                };
-                self.feed(node, probed);
+                newcomer
+                    .reachability
+                    .on_probe(self.now, from.ip(), nonce, is_unsolicited);
             }
         }
     }
@@ -206,16 +177,11 @@ impl Simulation {
         let Some(seen) = newcomer.nat.send(now, at) else {
             return;
         };
-        let vote = observation::Event::Vote {
-            port: HERE.port,
-            observer: at.ip(),
-            seen,
-        };
-        newcomer.observations.handle(now, vote, &mut Vec::new());
-        let candidates = newcomer.observations.candidates(HERE).to_vec();
-        let (helper, ip) = (server_id(n), at.ip());
-        self.feed(node, reachability::Event::HelperKnown { helper, ip });
-        self.feed(node, reachability::Event::Addresses(candidates));
+        newcomer.observations.vote(now, at.ip(), seen);
+        newcomer.reachability.add_helper(now, server_id(n), at.ip());
+        newcomer
+            .reachability
+            .set_addresses(now, &newcomer.observations.candidates());
     }
 
     /// Continues or finishes the join of a node.
@@ -262,10 +228,10 @@ impl Simulation {
                 self.probe(n);
             }
             for node in 0..NEWCOMERS {
-                let due = self.newcomers[node].reachability.poll_timeout();
-                if due.is_some_and(|due| due <= self.now) {
-                    self.feed(node, reachability::Event::Timeout);
+                for request in self.newcomers[node].reachability.on_timeout(self.now) {
+                    self.check(node, number(request.helper), request.address, request.nonce);
                 }
+                self.newcomers[node].reachability.update_role(self.now);
                 self.join(node);
             }
         }

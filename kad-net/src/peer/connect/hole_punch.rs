@@ -269,8 +269,6 @@ impl Attempt {
                 let why = "relayed: no packet came through directly; that is tried again from time to time";
                 self.session.explain(&self.relayed, why);
             }
-            // The session chooses the best path by the same rule and closes the other one.
-            Action::Use { .. } | Action::Retire { .. } | Action::FallBack => {}
         }
     }
 

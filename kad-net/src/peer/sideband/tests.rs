@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::routes::MAX_ROUTES;
 use super::*;
-use crate::nat::relay::{Action, Event, RelayConfig};
+use crate::nat::relay::RelayConfig;
 use crate::peer::Hooks;
 use crate::peer::session::connection::Protocol;
 use crate::peer::session::path::Path;
@@ -82,25 +82,13 @@ impl Meeting {
         let ends = [node(2, [127, 0, 0, 2]), node(3, [127, 0, 0, 3])];
         let sideband = &relay.peers.sideband;
         let [opener, other] = &ends;
-        let mut out = Vec::new();
         let mut machine = sideband.relay().unwrap().lock();
-        let reserve = Event::Reserve {
-            peer: other.id,
-            address: address(other),
-            relayed: false,
-        };
-        let open = Event::Open {
-            peer: opener.id,
-            address: address(opener),
-            relayed: false,
-            to: other.id,
-        };
-        machine.handle(sideband.now(), reserve, &mut out);
-        machine.handle(sideband.now(), open, &mut out);
+        let now = sideband.now();
+        machine.reserve(now, other.id, address(other), false).unwrap();
+        let session = machine
+            .open(now, opener.id, address(opener), false, other.id)
+            .unwrap();
         drop(machine);
-        let [Action::Reserved { .. }, Action::Opened { session, .. }] = out[..] else {
-            panic!("{out:?}")
-        };
         Self { relay, ends, session }
     }
 

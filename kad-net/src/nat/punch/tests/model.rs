@@ -42,7 +42,6 @@ struct End {
     nat: Nat,
     machine: Punch,
     dialling: bool,
-    in_use: Option<Dialler>,
 }
 
 /// The simulated pair.
@@ -80,7 +79,7 @@ impl Pair {
                     .unwrap_or_else(|| (nat.ip(), PORT).into())
             })
             .collect();
-        let classes = [nats[0].class(), nats[1].class()];
+        let classes = kinds.map(Kind::class);
         let id = |end: usize| NodeId::from_limbs([u64::from((end == 0) == swap), 0, 0, 0]);
         let mut ends = Vec::new();
         for (end, nat) in nats.into_iter().enumerate() {
@@ -96,7 +95,6 @@ impl Pair {
                 nat,
                 machine: Punch::new(setup, Instant::ZERO)?,
                 dialling: false,
-                in_use: None,
             });
         }
         Ok(Self {
@@ -174,9 +172,8 @@ impl Pair {
                     self.later(Duration::ZERO, Step::Resend { end, to, after });
                 }
                 Action::StopDial => self.ends[end].dialling = false,
-                Action::Use { by } => self.ends[end].in_use = Some(by),
                 Action::Missed if end == 0 => self.failed_rounds += 1,
-                Action::Missed | Action::Retire { .. } | Action::FallBack => {}
+                Action::Missed => {}
             }
         }
     }
@@ -272,6 +269,6 @@ impl Pair {
             self.now = at;
             self.perform(step);
         }
-        self.ends.iter().map(|end| end.in_use).collect()
+        self.ends.iter().map(|end| end.machine.direct()).collect()
     }
 }

@@ -9,13 +9,10 @@ fn a_silent_or_repeatedly_refusing_helper_is_not_asked_for_a_minute() {
         let mut asked = Vec::new();
         while node.now < at(600) {
             node.now = node.machine.poll_timeout().unwrap();
-            for action in node.feed(Event::Timeout) {
-                let Action::Check { nonce, .. } = action else {
-                    panic!("{action:?}")
-                };
+            for CheckRequest { nonce, .. } in node.timeout() {
                 asked.push(node.now);
                 if let Some(delegated) = answer {
-                    node.feed(Event::Answered { nonce, delegated });
+                    node.answer(nonce, delegated);
                 }
             }
         }
@@ -32,19 +29,13 @@ fn a_silent_or_repeatedly_refusing_helper_is_not_asked_for_a_minute() {
 fn requests_to_a_helper_respect_its_limit() {
     let mut node = Node::new(1);
     let many = (2000..2006).map(|port| SocketAddr::from(([198, 51, 100, 7], port)));
-    node.feed(Event::Addresses(many.collect()));
+    node.set_addresses(many.collect());
     let mut asked: Vec<Instant> = Vec::new();
     while node.now < at(600) {
         node.now = node.machine.poll_timeout().unwrap();
-        for action in node.feed(Event::Timeout) {
-            let Action::Check { nonce, .. } = action else {
-                continue;
-            };
+        for CheckRequest { nonce, .. } in node.timeout() {
             asked.push(node.now);
-            node.feed(Event::Answered {
-                nonce,
-                delegated: true,
-            });
+            node.answer(nonce, true);
         }
     }
     assert!(asked.len() > 2 * CHECKS_PER_HELPER);
@@ -61,14 +52,14 @@ fn the_first_helper_starts_a_waiting_check() {
     node.run(at(5), OPEN);
     assert_eq!(node.checks, 0);
     let ip = [20, 1, 0, 1].into();
-    node.feed(Event::HelperKnown { helper: id(1), ip });
+    node.add_helper(id(1), ip);
     assert_eq!(node.machine.poll_timeout(), Some(at(5)));
     node.run(at(5), OPEN);
     assert_eq!(node.checks, 1);
     // A check is running, so another helper does not change the timer.
     let due = node.machine.poll_timeout();
     let ip = [20, 2, 0, 1].into();
-    node.feed(Event::HelperKnown { helper: id(2), ip });
+    node.add_helper(id(2), ip);
     assert_eq!(node.machine.poll_timeout(), due);
 }
 
@@ -84,7 +75,7 @@ fn without_presumption_a_node_in_a_private_network_needs_a_proof() {
     node.run(at(70), OPEN);
     assert_eq!(node.machine.role(), Role::Server);
     assert!(node.machine.is_decided());
-    node.feed(Event::NetworkChanged);
+    node.change_network(None);
     assert_eq!(node.machine.role(), Role::Client);
 }
 
@@ -93,19 +84,14 @@ fn in_one_subnet(helpers: u8, target: impl Fn(u64) -> [u8; 4], until: Instant) -
     let mut node = Node::new(0);
     for n in 1..=helpers {
         let ip = [20, 0, 0, n].into();
-        node.feed(Event::HelperKnown {
-            helper: id(n.into()),
-            ip,
-        });
+        node.add_helper(id(n.into()), ip);
     }
     while let Some(due) = node.machine.poll_timeout().filter(|due| *due <= until) {
         node.now = due;
-        for action in node.feed(Event::Timeout) {
-            if let Action::Check { nonce, .. } = action {
-                node.checks += 1;
-                let from = (target(node.checks), 5000).into();
-                node.probe(from, nonce);
-            }
+        for CheckRequest { nonce, .. } in node.timeout() {
+            node.checks += 1;
+            let from = (target(node.checks), 5000).into();
+            node.probe(from, nonce);
         }
     }
     node
@@ -142,10 +128,7 @@ fn a_probe_from_a_contacted_host_is_no_try_and_another_helper_follows() {
     // More checks than the tries before a long pause, in less time than that pause.
     while asked.len() < 14 {
         node.now = node.machine.poll_timeout().unwrap();
-        for action in node.feed(Event::Timeout) {
-            let Action::Check { helper, nonce, .. } = action else {
-                continue;
-            };
+        for CheckRequest { helper, nonce, .. } in node.timeout() {
             assert_ne!(last.replace(helper), Some(helper), "the same helper twice");
             asked.push(node.now);
             node.probe((is_contacted, 5000).into(), nonce);
@@ -176,14 +159,14 @@ fn a_helper_that_cannot_complete_the_proof_is_not_asked_again() {
     assert_eq!(node.checks, 3);
     assert_eq!(node.machine.probe_progress(at(120)), ProbeProgress::TooFew);
     let ip = [20, 9, 0, 1].into();
-    node.feed(Event::HelperKnown { helper: id(9), ip });
+    node.add_helper(id(9), ip);
     node.run(at(121), OPEN);
     assert_eq!(node.machine.reachable().count(), 1);
 }
 
 fn assumed_reachable(called_by: &[&str]) -> Node {
     let mut node = Node::with(ReachabilityConfig::default(), Scope::Any, true, 0);
-    node.feed(Event::Addresses(vec![socket("192.168.1.7:4001"), socket(US)]));
+    node.set_addresses(vec![socket("192.168.1.7:4001"), socket(US)]);
     for caller in called_by {
         node.call(socket(caller));
     }
@@ -193,18 +176,13 @@ fn assumed_reachable(called_by: &[&str]) -> Node {
 #[test]
 fn a_connection_to_the_internet_ends_presumed_reachability() {
     let mut node = assumed_reachable(&["192.168.1.8:4001"]);
-    node.feed(Event::Dialled {
-        to: [192, 168, 1, 8].into(),
-    });
     assert_eq!((node.machine.role(), &node.roles[..]), (Role::Server, &[][..]));
-    let out = node.feed(Event::Dialled {
-        to: [20, 9, 0, 1].into(),
-    });
-    assert_eq!(out, [Action::Role(Role::Client)]);
-    assert_eq!(node.machine.scope(), Scope::Global);
+    node.enter_global_scope();
+    assert_eq!(node.roles, [(at(0), Role::Client)]);
+    assert_eq!(node.machine.scope, Scope::Global);
     for n in 0..4 {
         let ip = [20, n as u8, 0, 1].into();
-        node.feed(Event::HelperKnown { helper: id(n), ip });
+        node.add_helper(id(n), ip);
     }
     // The private address is not checked.
     node.run(at(70), OPEN);
@@ -224,35 +202,26 @@ fn proofs_of_a_private_network_do_not_hold_in_the_internet() {
         0,
     );
     let private = socket("192.168.1.7:4001");
-    node.feed(Event::Addresses(vec![private]));
+    node.set_addresses(vec![private]);
     for n in 1..4 {
         node.call(SocketAddr::from(([192, 168, 1, 10 + n], 9)));
     }
     node.run(at(61), FILTERED);
     assert_eq!(node.machine.role(), Role::Server);
-    let out = node.feed(Event::Dialled {
-        to: [20, 9, 0, 1].into(),
-    });
-    let lost = Action::Proven {
-        address: private,
-        reachable: false,
-    };
-    assert_eq!(out, [lost, Action::Role(Role::Client)]);
+    node.enter_global_scope();
+    assert_eq!(node.machine.reachable().count(), 0);
+    assert_eq!(node.roles.last(), Some(&(at(61), Role::Client)));
 }
 
 #[test]
 fn a_first_node_with_unsolicited_connections_stays_a_server_until_disproved() {
     let mut node = assumed_reachable(&["40.1.0.1:9"]);
-    assert_eq!(
-        node.feed(Event::Dialled {
-            to: [20, 9, 0, 1].into()
-        }),
-        []
-    );
+    node.enter_global_scope();
+    assert_eq!(node.roles, []);
     assert_eq!(node.machine.role(), Role::Server);
     for n in 0..4 {
         let ip = [20, n as u8, 0, 1].into();
-        node.feed(Event::HelperKnown { helper: id(n), ip });
+        node.add_helper(id(n), ip);
     }
     node.run(at(60), FILTERED);
     assert_eq!(node.machine.role(), Role::Client);
@@ -264,15 +233,10 @@ fn after_a_refusal_another_helper_is_asked_at_once() {
     let mut asked = Vec::new();
     while asked.len() < 3 {
         node.now = node.machine.poll_timeout().unwrap();
-        for action in node.feed(Event::Timeout) {
-            if let Action::Check { helper, nonce, .. } = action {
-                assert!(!asked.contains(&helper), "a refusing helper is not asked again");
-                asked.push(helper);
-                node.feed(Event::Answered {
-                    nonce,
-                    delegated: false,
-                });
-            }
+        for CheckRequest { helper, nonce, .. } in node.timeout() {
+            assert!(!asked.contains(&helper), "a refusing helper is not asked again");
+            asked.push(helper);
+            node.answer(nonce, false);
         }
     }
     assert!(node.now < at(1), "{:?}", node.now);
@@ -295,9 +259,9 @@ fn probe_progress_follows_the_checks() {
     node.run(at(0), OPEN);
     assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Unclear);
     let ip = [20, 1, 0, 1].into();
-    node.feed(Event::HelperKnown { helper: id(1), ip });
-    let checked = node.feed(Event::Timeout);
-    assert!(matches!(checked[..], [Action::Check { .. }]));
+    node.add_helper(id(1), ip);
+    let checked = node.timeout();
+    assert!(matches!(checked[..], [_]));
     assert_eq!(node.machine.probe_progress(at(0)), ProbeProgress::Asked);
 
     let mut behind = Node::new(4);

@@ -75,49 +75,43 @@ proptest! {
         let mut reservations = BTreeMap::new();
         for (wait, step) in steps {
             millis += wait;
-            let out = match step {
+            match step {
                 Step::Reserve(peer) => {
                     reservations.insert(peer, address(peer));
                     moved(&mut known, peer, peer);
-                    tell(&mut relay, millis, reserve(id(peer), address(peer)))
+                    reserve(&mut relay, millis, peer);
                 }
                 Step::Open(from, to) => {
                     reservations.entry(from).and_modify(|reservation| *reservation = address(from));
                     moved(&mut known, from, from);
-                    let out = tell(&mut relay, millis, opens(from, to));
-                    for action in &out {
-                        if let Action::Opened { session, .. } = *action {
-                            prop_assert!(from != to && reservations.contains_key(&to));
-                            prop_assert!(known.iter().all(|other| other.id != session));
-                            let addresses = [address(from), reservations[&to]];
-                            let (peers, sent) = ([from, to], vec![]);
-                            known.push(Known { id: session, peers, addresses, began: millis, sent, open: true });
-                        }
+                    if let Ok(session) = try_open(&mut relay, millis, from, to) {
+                        prop_assert!(from != to && reservations.contains_key(&to));
+                        prop_assert!(known.iter().all(|other| other.id != session));
+                        let addresses = [address(from), reservations[&to]];
+                        let (peers, sent) = ([from, to], vec![]);
+                        known.push(Known { id: session, peers, addresses, began: millis, sent, open: true });
                     }
-                    out
                 }
                 Step::Gone(peer) => {
                     reservations.remove(&peer);
-                    tell(&mut relay, millis, Event::Gone { peer: id(peer) })
+                    relay.remove_peer(at(millis), id(peer));
                 }
                 Step::Release(peer) => {
                     reservations.remove(&peer);
-                    let out = tell(&mut relay, millis, Event::Release { peer: id(peer) });
-                    let over = |action: &Action| matches!(action, Action::Closed { why: CloseReason::Time | CloseReason::Bytes, .. });
-                    prop_assert!(out.iter().all(over), "running sessions go on: {out:?}");
-                    out
+                    relay.release(at(millis), id(peer));
+                    let has_expired = |it: &ClosedSession| matches!(it.why, CloseReason::Time | CloseReason::Bytes);
+                    prop_assert!(relay.closed.iter().all(has_expired), "running sessions go on: {:?}", relay.closed);
                 }
                 Step::Move(peer, to) => {
                     reservations.entry(peer).and_modify(|reservation| *reservation = address(to));
                     moved(&mut known, peer, to);
-                    tell(&mut relay, millis, Event::Moved { peer: id(peer), address: address(to) })
+                    relay.update_address(at(millis), id(peer), address(to));
                 }
                 Step::Made { session, from } => {
                     let before = (relay.stats().sessions, relay.stats().reservations);
                     let verdict = relay.forward(at(millis), SessionId(session), address(from), 100);
-                    prop_assert_eq!(verdict, Verdict::Drop(DropReason::NoSession));
+                    prop_assert_eq!(verdict, Err(DropReason::NoSession));
                     prop_assert_eq!(before, (relay.stats().sessions, relay.stats().reservations));
-                    vec![]
                 }
                 Step::Forward { session, side, bytes } => {
                     // The newest ones are most likely still open.
@@ -145,22 +139,19 @@ proptest! {
                         _ => None,
                     };
                     match (verdict, expected) {
-                        (Verdict::Forward { to }, Some((side, other))) => {
+                        (Ok(to), Some((side, other))) => {
                             prop_assert_eq!(to, other);
                             session.sent.push((millis, side, bytes as u64));
                             all.push((millis, bytes as u64));
                         }
-                        (Verdict::Drop(DropReason::Exhausted), None) => session.open &= side.is_none() || bytes > MAX_DATAGRAM,
-                        (Verdict::Drop(_), None) => {}
+                        (Err(DropReason::Exhausted), None) => session.open &= side.is_none() || bytes > MAX_DATAGRAM,
+                        (Err(_), None) => {}
                         (verdict, expected) => prop_assert!(false, "{verdict:?}, not {expected:?}"),
                     }
-                    vec![]
                 }
-            };
-            for action in out {
-                if let Action::Closed { session, .. } = action {
-                    known.iter_mut().filter(|it| it.id == session).for_each(|it| it.open = false);
-                }
+            }
+            for (session, _) in closed(&mut relay) {
+                known.iter_mut().filter(|it| it.id == session).for_each(|it| it.open = false);
             }
         }
     }

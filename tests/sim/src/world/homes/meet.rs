@@ -12,7 +12,7 @@ use kad_core::{Duration, NodeId};
 use kad_net::nat::agent::NoAnswer;
 use kad_net::nat::model::PORT;
 use kad_net::nat::punch::{Dialler, Event};
-use kad_net::nat::relay::{SessionId, Verdict};
+use kad_net::nat::relay::SessionId;
 use kad_net::wire::reach::{ReachAnswer, ReachRequest};
 
 use super::World;
@@ -287,7 +287,7 @@ impl World {
                     return self.on_flight(to, meeting, flight);
                 }
                 let relay = &mut self.homes[to as usize].relay;
-                if let Verdict::Forward { to: other } = relay.forward(self.now, session, seen, bytes.into()) {
+                if let Ok(other) = relay.forward(self.now, session, seen, bytes.into()) {
                     self.post_to(to, other, word);
                 }
             }

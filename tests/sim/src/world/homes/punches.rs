@@ -121,7 +121,12 @@ impl World {
             return;
         };
         attempt.machine.handle(self.now, event, &mut out);
+        let is_new_path = matches!(event, Event::Connected { by } if attempt.machine.direct() == Some(by));
         let asks = self.ends(meeting)[0] == number;
+        if asks && is_new_path {
+            self.meetings[meeting as usize].direct.get_or_insert(self.now);
+            self.later(meeting, DRAINING, Errand::HangUp);
+        }
         for action in out {
             match action {
                 Action::Ask => self.ask_to_meet(number, meeting),
@@ -133,12 +138,8 @@ impl World {
                     self.later(meeting, after, Errand::Redial { node, to, after });
                 }
                 Action::StopDial => self.set_dialling(number, meeting, false),
-                Action::Use { .. } if asks => {
-                    self.meetings[meeting as usize].direct.get_or_insert(self.now);
-                    self.later(meeting, DRAINING, Errand::HangUp);
-                }
                 Action::Missed if asks => self.meetings[meeting as usize].missed += 1,
-                Action::Use { .. } | Action::Missed | Action::Retire { .. } | Action::FallBack => {}
+                Action::Missed => {}
             }
         }
         self.arm_home(number);
