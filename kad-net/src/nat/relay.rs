@@ -23,6 +23,7 @@ use super::keyed_rng::KeyedRng;
 use super::prefix::canonical;
 use super::rate_limit::RateLimiter;
 use crate::wire::reach::ReachRefusal;
+pub use crate::wire::reach::SessionId;
 
 /// Upper limit of reservations for any configuration, as each keeps a connection open.
 const MAX_RESERVATIONS: usize = 1024;
@@ -44,10 +45,6 @@ const MAX_OPENED_BY_PEER: usize = 20;
 const MAX_OPENED_TO_PEER: usize = 60;
 
 const RATE_WINDOW: Duration = Duration::from_secs(60);
-
-/// Identifies a session on the wire. Random, so that others cannot guess it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SessionId(pub u64);
 
 /// Counters of a relay.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

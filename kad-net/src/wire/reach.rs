@@ -21,7 +21,7 @@ use super::body::{BodyReader, BodyWriter, open};
 use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES, Scope, read_socket, write_socket};
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::NatClass;
-use crate::nat::relay::{RelayConfig, SessionId};
+use crate::nat::relay::RelayConfig;
 
 /// Largest frame in bytes: all permitted extensions, and as much again for the other fields, which take some hundred.
 pub const MAX_REACH_FRAME: usize = 2 * MAX_EXTENSION_BYTES;
@@ -170,6 +170,10 @@ pub enum ReachAnswer {
 
 /// The longest delay that a frame can express; longer ones are written as this.
 pub const LONGEST_WAIT: Duration = Duration::from_millis(65_535);
+
+/// Identifies a session on the wire. Random, so that others cannot guess it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SessionId(pub u64);
 
 /// Limits of one relayed session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
