@@ -4,14 +4,12 @@
 //! host with one socket and translates or drops each packet in either direction. The rules were measured on Linux
 //! routers in network namespaces:
 //!
-//! - `mapping`: the external port of a flow;
-//! - `filtering`: which remote addresses may send to it;
+//! - [`Mapping`]: the external port of a flow;
+//! - [`Filtering`]: which remote addresses may send to it;
 //! - `expiry`: how long the NAT remembers it;
 //! - `poisoning`: unsolicited packets that occupy a port, on routers that accept them as their own.
 
 mod expiry;
-mod filtering;
-mod mapping;
 mod poisoning;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,8 +17,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use kad_core::Instant;
 
 use self::expiry::Flows;
-pub use self::filtering::Filtering;
-pub use self::mapping::Mapping;
 use self::poisoning::UnsolicitedSenders;
 use super::observation::NatClass;
 
@@ -100,6 +96,69 @@ impl Kind {
             Mapping::EndpointDependent => NatClass::EndpointDependent,
             _ if matches!(self, Self::Block) => NatClass::Unknown,
             Mapping::None | Mapping::EndpointIndependent => NatClass::EndpointIndependent,
+        }
+    }
+}
+
+/// Mapping behaviour (RFC 4787, section 4.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mapping {
+    /// No translation.
+    None,
+    /// One port for all destinations: the host's own if it is free.
+    EndpointIndependent,
+    /// Another port for each destination.
+    EndpointDependent,
+}
+
+/// The first external port that is not the host's own.
+const FIRST_PORT: u16 = 30_000;
+
+/// Number of external ports used in turn, more than any test has live flows.
+const PORT_COUNT: u16 = 30_000;
+
+/// Distance between two ports used in a row. It is coprime to [`PORT_COUNT`], so that each port is used.
+const PORT_STEP: u16 = 7;
+
+impl Mapping {
+    /// The port of a new flow. `occupied`: another flow uses the host's own port towards this destination.
+    const fn choose(self, occupied: bool, port_offset: &mut u16) -> u16 {
+        match self {
+            Self::None => PORT,
+            Self::EndpointIndependent if !occupied => PORT,
+            Self::EndpointIndependent | Self::EndpointDependent => {
+                *port_offset = (*port_offset + PORT_STEP) % PORT_COUNT;
+                FIRST_PORT + *port_offset
+            }
+        }
+    }
+}
+
+/// Filtering behaviour (RFC 4787, section 5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filtering {
+    /// All remote addresses, always.
+    None,
+    /// All remote addresses, while this port has a flow to any destination.
+    EndpointIndependent,
+    /// Hosts to which this port has a flow.
+    AddressDependent,
+    /// Addresses to which this port has a flow.
+    AddressAndPortDependent,
+    /// None; outgoing packets are dropped as well.
+    All,
+}
+
+impl Filtering {
+    fn admits(self, flows: &Flows, now: Instant, from: SocketAddr, port: u16) -> bool {
+        match self {
+            Self::None => port == PORT,
+            Self::EndpointIndependent => {
+                port == PORT && flows.has_open(now) || flows.port(now, from) == Some(port)
+            }
+            Self::AddressDependent => flows.to_host(now, from.ip(), port),
+            Self::AddressAndPortDependent => flows.port(now, from) == Some(port),
+            Self::All => false,
         }
     }
 }
