@@ -18,7 +18,7 @@ use kad_core::{Duration, NodeId};
 
 pub use self::refusals::ReachRefusal;
 use super::body::{BodyReader, BodyWriter, open};
-use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES, Scope, read_socket, write_socket};
+use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES};
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::NatClass;
 use crate::nat::relay::RelayConfig;
@@ -204,86 +204,15 @@ impl ReachRequest {
     pub const fn depends_on_address(&self) -> bool {
         !matches!(self, Self::Release | Self::Close { .. })
     }
-
-    /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
-    ///
-    /// # Errors
-    /// Not for fields within their limits; see [`EncodeError`].
-    pub fn encode(&self) -> Result<Bytes, EncodeError> {
-        requests::encode(self)
-    }
-
-    /// Decodes a request. Candidates outside of the scope are dropped; the state machines in [`nat`](crate::nat)
-    /// check all other addresses.
-    ///
-    /// # Errors
-    /// If the frame is not a valid request; answer with [`ReachRefusal::of_error`].
-    pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
-        let (kind, mut body) = begin(frame)?;
-        let request = requests::read(kind, &mut body, scope)?;
-        body.finish()?;
-        Ok(request)
-    }
 }
 
-impl ReachAnswer {
-    /// Encodes the answer to `asked`.
-    ///
-    /// # Errors
-    /// Not for fields within their limits; see [`EncodeError`].
-    pub fn encode(&self, asked: &ReachRequest) -> Result<Bytes, EncodeError> {
-        answers::encode(self, requests::kind(asked))
-    }
-
-    /// Encodes the refusal of any request.
-    ///
-    /// # Errors
-    /// None; see [`EncodeError`].
-    pub fn refusal(why: ReachRefusal) -> Result<Bytes, EncodeError> {
-        answers::encode(&Self::Refused(why), 0)
-    }
-
-    /// Decodes the answer to `asked`.
-    ///
-    /// # Errors
-    /// If the frame is not a valid answer to that request.
-    pub fn decode(frame: &Bytes, asked: &ReachRequest, scope: Scope) -> Result<Self, DecodeError> {
-        let (kind, mut body) = begin(frame)?;
-        let mut answer = answers::read(kind, requests::kind(asked), &mut body, scope)?;
-        if let Self::Hello { also, .. } = &mut answer {
-            let extension = body.finish_with(Some(EXTENSION_ALSO))?;
-            *also = extension.map(read_also).transpose()?;
-        } else {
-            body.finish()?;
-        }
-        Ok(answer)
-    }
-}
-
+/// Reads the header of a frame, and returns its kind and body.
 fn begin(frame: &Bytes) -> Result<(u8, BodyReader<'_>), DecodeError> {
     if frame.len() > MAX_REACH_FRAME {
         return Err(DecodeError::TooLarge);
     }
     let (header, body) = open(frame)?;
     Ok((header.kind, body))
-}
-
-/// Number of the extension with the other address in the answer to HELLO.
-const EXTENSION_ALSO: u16 = 1;
-
-fn write_also(also: SocketAddr) -> Result<Vec<u8>, EncodeError> {
-    let mut part = BodyWriter::part();
-    write_socket(&mut part, also)?;
-    Ok(part.into_part())
-}
-
-fn read_also(part: &[u8]) -> Result<SocketAddr, DecodeError> {
-    let mut reader = BodyReader::new(part);
-    let also = read_socket(&mut reader)?;
-    match reader.rest() {
-        [] => Ok(also),
-        _ => Err(DecodeError::TrailingBytes),
-    }
 }
 
 /// An encoded IP address: a socket without the port.

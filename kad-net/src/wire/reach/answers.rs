@@ -1,20 +1,91 @@
 //! Bodies of NAT traversal answers.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use kad_core::Duration;
 
 use super::{
-    EXTENSION_ALSO, ReachAnswer, ReachRefusal, kind, read_host, read_session, read_socket, read_wait,
-    write_also, write_host, write_session, write_socket, write_wait,
+    ReachAnswer, ReachRefusal, ReachRequest, begin, kind, read_host, read_session, read_wait, requests,
+    write_host, write_session, write_wait,
 };
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
-use crate::wire::{DecodeError, EncodeError, Scope};
+use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 
 /// Enough for all answers except CANDIDATES.
 const SIZE_HINT: usize = 64;
 
-pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeError> {
+/// Number of the extension with the other address in the answer to HELLO.
+const EXTENSION_ALSO: u16 = 1;
+
+impl ReachAnswer {
+    /// Encodes the answer to `asked`.
+    ///
+    /// # Errors
+    /// Not for fields within their limits; see [`EncodeError`].
+    pub fn encode(&self, asked: &ReachRequest) -> Result<Bytes, EncodeError> {
+        encode(self, requests::kind(asked))
+    }
+
+    /// Encodes the refusal of any request.
+    ///
+    /// # Errors
+    /// None; see [`EncodeError`].
+    pub fn refusal(why: ReachRefusal) -> Result<Bytes, EncodeError> {
+        encode(&Self::Refused(why), 0)
+    }
+
+    /// Decodes the answer to `asked`.
+    ///
+    /// # Errors
+    /// If the frame is not a valid answer to that request.
+    pub fn decode(frame: &Bytes, asked: &ReachRequest, scope: Scope) -> Result<Self, DecodeError> {
+        let (kind, mut body) = begin(frame)?;
+        let asked = requests::kind(asked);
+        let answer = match asked {
+            _ if kind == kind::REFUSED => Self::Refused(ReachRefusal::of_number(body.value()?)),
+            _ if kind != asked | kind::ANSWER => return Err(DecodeError::UnexpectedAnswer(kind)),
+            kind::HELLO => {
+                return Ok(Self::Hello {
+                    observed: read_socket(&mut body)?,
+                    is_server: read_flag(&mut body)?,
+                    relays: read_flag(&mut body)?,
+                    also: body
+                        .finish_with(Some(EXTENSION_ALSO))?
+                        .map(read_also)
+                        .transpose()?,
+                });
+            }
+            kind::RESERVE => Self::Reserved {
+                lifetime: Duration::from_secs(body.value()?),
+                limits: body.value()?,
+            },
+            kind::KEEP => Self::Kept {
+                observed: read_socket(&mut body)?,
+            },
+            kind::OPEN => Self::Opened {
+                session: read_session(&mut body)?,
+                peer_host: read_host(&mut body)?,
+                seen: read_socket(&mut body)?,
+                limits: body.value()?,
+            },
+            kind::MEET => Self::Meet {
+                wait: read_wait(&mut body)?,
+            },
+            kind::CANDIDATES => {
+                let (class, candidates) = read_candidates(&mut body, scope)?;
+                Self::Candidates { class, candidates }
+            }
+            // The other answers have no body.
+            _ => Self::Done,
+        };
+        body.finish()?;
+        Ok(answer)
+    }
+}
+
+fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeError> {
     let kind = match answer {
         ReachAnswer::Refused(_) => kind::REFUSED,
         _ => asked | kind::ANSWER,
@@ -30,7 +101,9 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
             write_socket(&mut body, *observed)?;
             body.value(&[u8::from(*is_server), u8::from(*relays)])?;
             if let Some(also) = also {
-                return body.finish_with(Some((EXTENSION_ALSO, &write_also(*also)?)));
+                let mut extension = BodyWriter::part();
+                write_socket(&mut extension, *also)?;
+                return body.finish_with(Some((EXTENSION_ALSO, &extension.into_part())));
             }
         }
         ReachAnswer::Done => {}
@@ -57,49 +130,13 @@ pub(super) fn encode(answer: &ReachAnswer, asked: u8) -> Result<Bytes, EncodeErr
     body.finish()
 }
 
-pub(super) fn read(
-    kind: u8,
-    asked: u8,
-    body: &mut BodyReader<'_>,
-    scope: Scope,
-) -> Result<ReachAnswer, DecodeError> {
-    if kind == kind::REFUSED {
-        return Ok(ReachAnswer::Refused(ReachRefusal::of_number(body.value()?)));
+fn read_also(part: &[u8]) -> Result<SocketAddr, DecodeError> {
+    let mut reader = BodyReader::new(part);
+    let also = read_socket(&mut reader)?;
+    match reader.rest() {
+        [] => Ok(also),
+        _ => Err(DecodeError::TrailingBytes),
     }
-    if kind != asked | kind::ANSWER {
-        return Err(DecodeError::UnexpectedAnswer(kind));
-    }
-    Ok(match asked {
-        kind::HELLO => ReachAnswer::Hello {
-            observed: read_socket(body)?,
-            is_server: read_flag(body)?,
-            relays: read_flag(body)?,
-            // The extension is read at the end of the frame.
-            also: None,
-        },
-        kind::RESERVE => ReachAnswer::Reserved {
-            lifetime: Duration::from_secs(body.value()?),
-            limits: body.value()?,
-        },
-        kind::KEEP => ReachAnswer::Kept {
-            observed: read_socket(body)?,
-        },
-        kind::OPEN => ReachAnswer::Opened {
-            session: read_session(body)?,
-            peer_host: read_host(body)?,
-            seen: read_socket(body)?,
-            limits: body.value()?,
-        },
-        kind::MEET => ReachAnswer::Meet {
-            wait: read_wait(body)?,
-        },
-        kind::CANDIDATES => {
-            let (class, candidates) = read_candidates(body, scope)?;
-            ReachAnswer::Candidates { class, candidates }
-        }
-        // The other answers have no body.
-        _ => ReachAnswer::Done,
-    })
 }
 
 /// Reads 0 or 1; other values are errors.

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    ReachRequest, kind, read_host, read_session, read_socket, read_wait, write_host, write_session,
-    write_socket, write_wait,
+    ReachRequest, begin, kind, read_host, read_session, read_wait, write_host, write_session, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
-use crate::wire::{DecodeError, EncodeError, Scope};
+use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 
 /// Enough for all requests; the padded ones are the largest.
 const SIZE_HINT: usize = CHECK_BYTES;
@@ -34,10 +33,28 @@ pub(super) const fn kind(request: &ReachRequest) -> u8 {
     }
 }
 
-pub(super) fn encode(request: &ReachRequest) -> Result<Bytes, EncodeError> {
-    let mut frame = BodyWriter::new(kind(request), 0, SIZE_HINT);
-    write(&mut frame, request)?;
-    frame.finish()
+impl ReachRequest {
+    /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
+    ///
+    /// # Errors
+    /// Not for fields within their limits; see [`EncodeError`].
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        let mut body = BodyWriter::new(kind(self), 0, SIZE_HINT);
+        write(&mut body, self)?;
+        body.finish()
+    }
+
+    /// Decodes a request. Candidates outside of the scope are dropped; the state machines in [`nat`](crate::nat)
+    /// check all other addresses.
+    ///
+    /// # Errors
+    /// If the frame is not a valid request; answer with [`ReachRefusal::of_error`](super::ReachRefusal::of_error).
+    pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
+        let (kind, mut body) = begin(frame)?;
+        let request = read(kind, &mut body, scope)?;
+        body.finish()?;
+        Ok(request)
+    }
 }
 
 /// Writes a request that has to be as large as the packets that it causes: `size` bytes.
@@ -82,7 +99,7 @@ fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeErro
     }
 }
 
-pub(super) fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<ReachRequest, DecodeError> {
+fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<ReachRequest, DecodeError> {
     Ok(match kind {
         kind::HELLO => ReachRequest::Hello,
         kind::CHECK | kind::DIAL_BACK => {
