@@ -216,6 +216,19 @@ impl Reservations {
         self.relays.retain(|relay| relay.id != id);
     }
 
+    /// The node has connected from a private network to the internet, where peers cannot dial private relays.
+    pub(super) fn enter_global_scope(&mut self) {
+        self.scope = Scope::Global;
+        self.relays.retain_mut(|relay| {
+            relay.subnet = subnet(relay.at.ip(), Scope::Global);
+            let is_global = Scope::Global.admits_host(relay.at.ip());
+            if !is_global && !relay.is_idle() {
+                self.requests.push(Request::Release { relay: relay.id });
+            }
+            is_global
+        });
+    }
+
     /// Ends all backoffs, as relays may accept the new address.
     pub(super) fn on_network_change(&mut self, now: Instant) {
         for relay in self.relays.iter_mut().filter(|relay| relay.is_idle()) {

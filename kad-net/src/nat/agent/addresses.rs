@@ -168,7 +168,9 @@ impl Agent {
         self.observations = Observations::new(Scope::Global);
         self.dial_back.enter_global_scope();
         self.reachability.enter_global_scope();
+        self.reservations.enter_global_scope();
         self.update_role(now, out);
+        self.update_reservations(now, out);
         self.update_addresses(now);
     }
 

@@ -158,6 +158,34 @@ fn only_a_dial_into_the_internet_ends_the_private_scope() {
 }
 
 #[test]
+fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
+    let mut config = agent().config;
+    (config.scope, config.reachability.presume) = (Scope::Any, false);
+    let at = |n: u8, [a, b, c]: [u8; 3]| Connection {
+        at: ([a, b, c, n], 4001).into(),
+        ..connection(n.into())
+    };
+    let mut node = Node {
+        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        now: Instant::ZERO,
+        open: (1..=3).map(|n| at(n, [192, 168, 1])).collect(),
+    };
+    let actions = node.report_connections();
+    node.serve(actions);
+    assert_eq!(node.agent.relays().count(), 3);
+
+    node.open.extend((4..=6).map(|n| at(n, [20, 0, 0])));
+    let actions = node.report_connections();
+    let asked = node.serve(actions);
+    let relays: Vec<_> = node.agent.relays().map(|(_, at, _)| at).collect();
+    assert!(
+        matches!(relays[..], [at] if Scope::Global.admits(at)),
+        "{relays:?}"
+    );
+    assert_eq!(asked.iter().filter(|it| **it == ReachRequest::Release).count(), 3);
+}
+
+#[test]
 fn a_server_whose_connection_has_ended_is_forgotten() {
     let mut node = Node::settled();
     node.open.truncate(5);
