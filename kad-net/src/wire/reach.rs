@@ -21,7 +21,6 @@ use super::body::{BodyReader, BodyWriter, open};
 use super::{DecodeError, EncodeError, MAX_EXTENSION_BYTES};
 use crate::nat::candidates::Candidate;
 use crate::nat::observation::NatClass;
-use crate::nat::relay::RelayConfig;
 
 /// Largest frame in bytes: all permitted extensions, and as much again for the other fields, which take some hundred.
 pub const MAX_REACH_FRAME: usize = 2 * MAX_EXTENSION_BYTES;
@@ -184,18 +183,6 @@ pub struct SessionLimits {
     pub seconds: u64,
     /// Bytes per second, in both directions together.
     pub rate: u64,
-}
-
-impl SessionLimits {
-    /// The limits of a relay with this configuration.
-    #[must_use]
-    pub const fn of(config: &RelayConfig) -> Self {
-        Self {
-            bytes: config.session_bytes,
-            seconds: config.session.as_secs(),
-            rate: config.session_rate,
-        }
-    }
 }
 
 impl ReachRequest {

@@ -2,6 +2,8 @@
 
 use kad_core::Duration;
 
+use crate::wire::reach::SessionLimits;
+
 /// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but sessions of 8 MiB and 15 minutes instead
 /// of 128 KiB and two minutes, so that people can work through one. libp2p has no limits on rates.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +44,18 @@ impl Default for RelayConfig {
             session_bytes: 8 * 1024 * 1024,
             session_rate: 128_000,
             rate: 512_000,
+        }
+    }
+}
+
+impl SessionLimits {
+    /// The limits of a relay with this configuration.
+    #[must_use]
+    pub const fn of(config: &RelayConfig) -> Self {
+        Self {
+            bytes: config.session_bytes,
+            seconds: config.session.as_secs(),
+            rate: config.session_rate,
         }
     }
 }
