@@ -36,15 +36,15 @@ use crate::wire::reach::{ReachAnswer, ReachRefusal, ReachRequest};
 /// The configuration of an [`Agent`].
 #[derive(Debug, Clone)]
 pub struct AgentConfig {
-    /// Which addresses count.
+    /// Whether only global addresses are used, or private ones too.
     pub scope: Scope,
     /// The checks, and the choice between server and client mode.
     pub reachability: ReachabilityConfig,
-    /// Whether it is the first node of a network.
+    /// Whether this is the first node of a network, which starts in server mode.
     pub alone: bool,
-    /// Whether it makes no checks and no reservations.
+    /// Whether the node makes no checks and no reservations, as a short-lived client.
     pub quiet: bool,
-    /// Interval of packets that keep a NAT mapping, or a reservation.
+    /// Interval of keep-alives for NAT mappings and reservations.
     pub refresh: Duration,
     /// Time without traffic after which connections close.
     pub idle_timeout: Duration,
@@ -311,7 +311,7 @@ impl Agent {
         self.config.scope
     }
 
-    /// Whether this node asks others. In a private network it assumes that it is reachable.
+    /// Whether this node sends HELLO to its peers. A server in a private network does not, as it needs no proof.
     #[must_use]
     pub fn asks(&self) -> bool {
         !self.config.quiet && (!self.reachability.needs_no_proof() || self.role() == Role::Client)

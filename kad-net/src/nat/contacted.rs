@@ -46,7 +46,7 @@ impl Contacted {
         self.current.insert(host(ip));
     }
 
-    /// Records a further packet to a host, if the host is listed.
+    /// Records a packet to an address that may be forged. It only renews a host that is listed.
     pub fn note_again(&mut self, now: Instant, ip: IpAddr) {
         if self.lists(now, &host(ip)) {
             self.note(now, ip);

@@ -25,7 +25,7 @@ use crate::wire::Scope;
 use crate::wire::reach::ReachRefusal;
 
 /// Size of a probe: its type and the nonce.
-pub const PROBE_BYTES: usize = 1 + 16;
+const PROBE_BYTES: usize = 1 + 16;
 
 /// Size of the IPv6 and UDP headers, the larger part of a probe.
 const HEADER_BYTES: usize = 40 + 8;

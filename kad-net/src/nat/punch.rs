@@ -113,7 +113,7 @@ enum State {
     Silent {
         until: Instant,
     },
-    /// The direct connection that this side dialled is in use.
+    /// A direct connection is in use; it was dialled by the given side.
     Direct(Dialler),
 }
 

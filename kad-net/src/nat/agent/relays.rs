@@ -59,7 +59,7 @@ impl Agent {
     ) {
         match answer {
             Ok(ReachAnswer::Reserved { lifetime, .. }) => self.reservations.on_granted(now, relay, lifetime),
-            // Silence may be due to a short outage of this node's network.
+            // A missing answer may be due to a short outage of this node's network.
             Ok(_) | Err(NoAnswer::Refused(ReachRefusal::Busy) | NoAnswer::Silent) => {
                 self.reservations.on_busy(now, relay);
             }

@@ -5,11 +5,11 @@ use kad_core::Duration;
 use crate::wire::reach::SessionLimits;
 
 /// Limits on relaying for others. Values as in libp2p's Circuit Relay v2, but sessions of 8 MiB and 15 minutes instead
-/// of 128 KiB and two minutes, so that people can work through one. libp2p has no limits on rates.
+/// of 128 KiB and two minutes, so that interactive use is possible. libp2p has no limits on rates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RelayConfig {
-    /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the most gives one up.
+    /// Reservations at this relay; 0 turns it off. When all are taken, the address group with the most loses one.
     pub reservations: usize,
     /// Lifetime of a reservation, within which it has to be renewed.
     pub reservation: Duration,
