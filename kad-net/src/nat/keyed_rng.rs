@@ -10,7 +10,7 @@ pub(super) struct KeyedRng {
 }
 
 impl KeyedRng {
-    /// Machines with the same seed draw different numbers if `purpose` differs.
+    /// Generators with the same seed give different numbers if `purpose` differs.
     pub(super) fn new(seed: &[u8; 32], purpose: &str) -> Self {
         Self {
             key: blake3::derive_key(purpose, seed),
@@ -18,31 +18,28 @@ impl KeyedRng {
         }
     }
 
-    fn next(&mut self) -> [u8; 32] {
+    fn bytes<const N: usize>(&mut self) -> [u8; N] {
         self.count += 1;
-        *blake3::keyed_hash(&self.key, &self.count.to_be_bytes()).as_bytes()
+        let hash = blake3::keyed_hash(&self.key, &self.count.to_be_bytes());
+        std::array::from_fn(|index| hash.as_bytes()[index])
     }
 
     pub(super) fn nonce(&mut self) -> [u8; 16] {
-        let mut nonce = [0; 16];
-        nonce.copy_from_slice(&self.next()[..16]);
-        nonce
+        self.bytes()
     }
 
     pub(super) fn next_u64(&mut self) -> u64 {
-        let mut bytes = [0; 8];
-        bytes.copy_from_slice(&self.next()[..8]);
-        u64::from_be_bytes(bytes)
+        u64::from_be_bytes(self.bytes())
     }
 
     /// A random index below `of`; `None` if `of` is 0.
     pub(super) fn pick(&mut self, of: usize) -> Option<usize> {
         // `of` is small, so the bias of the remainder does not matter.
-        self.next_u64().checked_rem(of as u64).map(|place| place as usize)
+        self.next_u64().checked_rem(of as u64).map(|index| index as usize)
     }
 
     /// Adds up to an eighth at random, so that timers that start together do not fire together.
-    pub(super) fn lengthened(&mut self, duration: Duration) -> Duration {
+    pub(super) fn with_jitter(&mut self, duration: Duration) -> Duration {
         let eighth = u64::try_from(duration.as_micros() / 8).unwrap_or(u64::MAX);
         duration + Duration::from_micros(self.next_u64().checked_rem(eighth).unwrap_or(0))
     }
@@ -51,7 +48,7 @@ impl KeyedRng {
 /// Leaves out the key.
 impl std::fmt::Debug for KeyedRng {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Draws")
+        f.debug_struct("KeyedRng")
             .field("count", &self.count)
             .finish_non_exhaustive()
     }
@@ -67,26 +64,26 @@ mod tests {
         assert_eq!(draw(1, "a"), draw(1, "a"));
         assert_ne!(draw(1, "a"), draw(1, "b"));
         assert_ne!(draw(1, "a"), draw(2, "a"));
-        let mut draws = KeyedRng::new(&[1; 32], "a");
-        assert_ne!(draws.nonce(), draws.nonce());
-        assert!(!format!("{draws:?}").contains("key"));
+        let mut rng = KeyedRng::new(&[1; 32], "a");
+        assert_ne!(rng.nonce(), rng.nonce());
+        assert!(!format!("{rng:?}").contains("key"));
     }
 
     #[test]
     fn a_pick_is_below_its_bound() {
-        let mut draws = KeyedRng::new(&[1; 32], "a");
-        assert_eq!(draws.pick(0), None);
-        let picked: std::collections::BTreeSet<_> = (0..200).filter_map(|_| draws.pick(7)).collect();
+        let mut rng = KeyedRng::new(&[1; 32], "a");
+        assert_eq!(rng.pick(0), None);
+        let picked: std::collections::BTreeSet<_> = (0..200).filter_map(|_| rng.pick(7)).collect();
         assert!(picked.into_iter().eq(0..7));
     }
 
     #[test]
     fn lengthening_adds_an_eighth_at_most() {
-        let mut draws = KeyedRng::new(&[1; 32], "a");
+        let mut rng = KeyedRng::new(&[1; 32], "a");
         for _ in 0..100 {
-            let long = draws.lengthened(Duration::from_secs(8));
+            let long = rng.with_jitter(Duration::from_secs(8));
             assert!(long >= Duration::from_secs(8) && long < Duration::from_secs(9));
         }
-        assert_eq!(draws.lengthened(Duration::ZERO), Duration::ZERO);
+        assert_eq!(rng.with_jitter(Duration::ZERO), Duration::ZERO);
     }
 }

@@ -4,14 +4,12 @@
 //! host with one socket and translates or drops each packet in either direction. The rules were measured on Linux
 //! routers in network namespaces:
 //!
-//! - `mapping`: the external port of a flow;
-//! - `filtering`: which remote addresses may send to it;
+//! - [`Mapping`]: the external port of a flow;
+//! - [`Filtering`]: which remote addresses may send to it;
 //! - `expiry`: how long the NAT remembers it;
 //! - `poisoning`: unsolicited packets that occupy a port, on routers that accept them as their own.
 
 mod expiry;
-mod filtering;
-mod mapping;
 mod poisoning;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,8 +17,6 @@ use std::net::{Ipv4Addr, SocketAddr};
 use kad_core::Instant;
 
 use self::expiry::Flows;
-pub use self::filtering::Filtering;
-pub use self::mapping::Mapping;
 use self::poisoning::UnsolicitedSenders;
 use super::observation::NatClass;
 
@@ -83,10 +79,14 @@ impl Kind {
         }
     }
 
-    /// Whether unsolicited packets occupy its ports.
+    /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
     #[must_use]
-    pub const fn leaks(self) -> bool {
-        matches!(self, Self::Leaky)
+    pub const fn admits_unsolicited(self, is_forwarded: bool) -> bool {
+        match self.filtering() {
+            Filtering::None | Filtering::EndpointIndependent => true,
+            Filtering::AddressDependent | Filtering::AddressAndPortDependent => is_forwarded,
+            Filtering::All => false,
+        }
     }
 
     /// The class that observations yield.
@@ -100,6 +100,69 @@ impl Kind {
     }
 }
 
+/// Mapping behaviour (RFC 4787, section 4.1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mapping {
+    /// No translation.
+    None,
+    /// One port for all destinations: the host's own if it is free.
+    EndpointIndependent,
+    /// Another port for each destination.
+    EndpointDependent,
+}
+
+/// The first external port that is not the host's own.
+const FIRST_PORT: u16 = 30_000;
+
+/// Number of external ports used in turn, more than any test has live flows.
+const PORT_COUNT: u16 = 30_000;
+
+/// Distance between two ports used in a row. It is coprime to [`PORT_COUNT`], so that each port is used.
+const PORT_STEP: u16 = 7;
+
+impl Mapping {
+    /// The port of a new flow. `occupied`: another flow uses the host's own port towards this destination.
+    const fn choose(self, occupied: bool, port_offset: &mut u16) -> u16 {
+        match self {
+            Self::None => PORT,
+            Self::EndpointIndependent if !occupied => PORT,
+            Self::EndpointIndependent | Self::EndpointDependent => {
+                *port_offset = (*port_offset + PORT_STEP) % PORT_COUNT;
+                FIRST_PORT + *port_offset
+            }
+        }
+    }
+}
+
+/// Filtering behaviour (RFC 4787, section 5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filtering {
+    /// All remote addresses, always.
+    None,
+    /// All remote addresses, while this port has a flow to any destination.
+    EndpointIndependent,
+    /// Hosts to which this port has a flow.
+    AddressDependent,
+    /// Addresses to which this port has a flow.
+    AddressAndPortDependent,
+    /// None; outgoing packets are dropped as well.
+    All,
+}
+
+impl Filtering {
+    fn admits(self, flows: &Flows, now: Instant, from: SocketAddr, port: u16) -> bool {
+        match self {
+            Self::None => port == PORT,
+            Self::EndpointIndependent => {
+                port == PORT && flows.has_open(now) || flows.port(now, from) == Some(port)
+            }
+            Self::AddressDependent => flows.to_host(now, from.ip(), port),
+            Self::AddressAndPortDependent => flows.port(now, from) == Some(port),
+            Self::All => false,
+        }
+    }
+}
+
 /// The router between one host and the internet.
 #[derive(Debug)]
 pub struct Nat {
@@ -108,38 +171,23 @@ pub struct Nat {
     /// Whether [`PORT`] is forwarded, by configuration or a port mapping protocol.
     forwarded: bool,
     flows: Flows,
-    uninvited: UnsolicitedSenders,
-    /// Number of the external port given last, for endpoint-dependent mapping.
-    given: u16,
+    unsolicited: UnsolicitedSenders,
+    /// Offset of the external port that was assigned last, for endpoint-dependent mapping.
+    port_offset: u16,
 }
 
 impl Nat {
     /// A NAT without flows, with this external address.
     #[must_use]
-    pub const fn new(kind: Kind, ip: Ipv4Addr) -> Self {
+    pub fn new(kind: Kind, ip: Ipv4Addr) -> Self {
         Self {
             kind,
             ip,
             forwarded: false,
-            flows: Flows::new(),
-            uninvited: UnsolicitedSenders::new(),
-            given: 0,
+            flows: Flows::default(),
+            unsolicited: UnsolicitedSenders::default(),
+            port_offset: 0,
         }
-    }
-
-    /// The same for another socket of the host. With endpoint-dependent mapping, `number` sets where its ports begin,
-    /// so that two sockets do not share one.
-    #[must_use]
-    pub const fn beside(kind: Kind, ip: Ipv4Addr, number: u16) -> Self {
-        let mut nat = Self::new(kind, ip);
-        nat.given = number;
-        nat
-    }
-
-    /// Its type.
-    #[must_use]
-    pub const fn kind(&self) -> Kind {
-        self.kind
     }
 
     /// Its external address.
@@ -149,18 +197,8 @@ impl Nat {
     }
 
     /// Starts or stops forwarding [`PORT`] to the host. A router that blocks UDP drops these packets as well.
-    pub const fn forward(&mut self, whether: bool) {
-        self.forwarded = whether;
-    }
-
-    /// Whether any remote address may send to [`PORT`] while the host keeps a flow open.
-    #[must_use]
-    pub const fn admits_strangers(&self) -> bool {
-        match self.kind.filtering() {
-            Filtering::None | Filtering::EndpointIndependent => true,
-            Filtering::AddressDependent | Filtering::AddressAndPortDependent => self.forwarded,
-            Filtering::All => false,
-        }
+    pub const fn forward(&mut self, is_forwarded: bool) {
+        self.forwarded = is_forwarded;
     }
 
     /// The translated source address of a packet to `remote`; `None` if the packet is dropped.
@@ -171,8 +209,8 @@ impl Nat {
         let port = match self.flows.port(now, remote) {
             Some(port) => port,
             None => {
-                let occupied = self.uninvited.occupies(now, remote);
-                self.kind.mapping().choose(occupied, &mut self.given)
+                let occupied = self.unsolicited.occupies(now, remote);
+                self.kind.mapping().choose(occupied, &mut self.port_offset)
             }
         };
         self.flows.sent(now, remote, port);
@@ -188,8 +226,8 @@ impl Nat {
             self.flows.sent(now, from, port);
         } else if passes {
             self.flows.answered(now, from, port);
-        } else if self.kind.leaks() {
-            self.uninvited.note(now, from, port);
+        } else if self.kind == Kind::Leaky {
+            self.unsolicited.note(now, from, port);
         }
         passes
     }
@@ -198,12 +236,6 @@ impl Nat {
     #[must_use]
     pub fn port_towards(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
         self.flows.port(now, remote)
-    }
-
-    /// The class that observations yield.
-    #[must_use]
-    pub const fn class(&self) -> NatClass {
-        self.kind.class()
     }
 }
 

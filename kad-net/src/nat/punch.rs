@@ -3,7 +3,7 @@
 //! ```text
 //!   Waiting ─ GO ─► Armed ─ wait is over ─► Punching ─ Connected ─► Direct ─ closed ─┐
 //!      ▲                                       │                                     │
-//!      └── the asking side, after silence ─── Silent ◄── nothing in 2.5 s ───────────┘
+//!      └── the asking side, after 35 s ────── Silent ◄── nothing in 2.5 s ───────────┘
 //! ```
 //!
 //! Both peers send small packets at the same time, so that each opens its own NAT before the other's packet arrives.
@@ -31,9 +31,10 @@ pub use self::events::{Action, Dialler, Event};
 use self::round::Round;
 use super::candidates::MAX_TARGETS;
 use super::observation::NatClass;
+use super::prefix::canonical;
 
 /// Punches that answer the first one received; the path is open in that direction.
-const ANSWERS: usize = 3;
+const REPLY_PUNCHES: usize = 3;
 
 /// Punches of one round at most: to four targets until one is received, then to one.
 pub const MAX_PUNCHES: usize = 128;
@@ -42,19 +43,19 @@ pub const MAX_PUNCHES: usize = 128;
 pub const MAX_ROUNDS: u32 = 3;
 
 /// Time between the last packet of a round and the next round. Linux forgets an unanswered UDP flow after 30 s.
-const SILENCE: Duration = Duration::from_secs(35);
+const ROUND_GAP: Duration = Duration::from_secs(35);
 
 /// How much earlier the side that does not ask may start again, as both sides stop at slightly different times.
-const TOLERANCE: Duration = Duration::from_secs(2);
+const GAP_TOLERANCE: Duration = Duration::from_secs(2);
 
-/// Pause after the last round.
-const PAUSE: Duration = Duration::from_secs(600);
+/// Pause after [`MAX_ROUNDS`] failed rounds.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(600);
 
 /// How long the asking side waits for the coordinator.
-const GO_WITHIN: Duration = Duration::from_secs(10);
+const GO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Retry interval while the coordinator is busy. Nothing was sent, so a full silence is not necessary.
-const BUSY: Duration = Duration::from_secs(5);
+/// Retry interval while the coordinator is busy. Nothing was sent, so [`ROUND_GAP`] does not apply.
+const BUSY_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Consecutive refusals after which another one counts as a failed round. A coordinator accepts each pair every 35 s
 /// unless it is overloaded.
@@ -99,7 +100,7 @@ pub enum PunchImpossible {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// For the coordinator. Only the asking side has a timeout.
+    /// Waits for GO. Only the asking side has a timeout.
     Waiting {
         until: Option<Instant>,
     },
@@ -112,7 +113,8 @@ enum State {
     Silent {
         until: Instant,
     },
-    Direct,
+    /// A direct connection is in use; it was dialled by the given side.
+    Direct(Dialler),
 }
 
 /// Hole punching with one peer.
@@ -121,15 +123,11 @@ pub struct Punch {
     setup: Setup,
     state: State,
     /// Failed rounds since the last connection or change of addresses.
-    missed: u32,
+    failed_rounds: u32,
     /// Consecutive refusals of the coordinator.
-    refused: u32,
+    refusals: u32,
     /// When the last packet of this attempt was sent.
-    sent: Option<Instant>,
-    /// Open direct connections: the one dialled by this node, and the one dialled by the peer.
-    ours: bool,
-    theirs: bool,
-    untimely: u64,
+    last_sent: Option<Instant>,
 }
 
 impl Punch {
@@ -145,16 +143,13 @@ impl Punch {
             return Err(PunchImpossible::NoTarget);
         }
         setup.targets.truncate(MAX_TARGETS);
-        let until = setup.asks.then(|| now + GO_WITHIN);
+        let until = setup.asks.then(|| now + GO_TIMEOUT);
         Ok(Self {
             setup,
             state: State::Waiting { until },
-            missed: 0,
-            refused: 0,
-            sent: None,
-            ours: false,
-            theirs: false,
-            untimely: 0,
+            failed_rounds: 0,
+            refusals: 0,
+            last_sent: None,
         })
     }
 
@@ -163,14 +158,18 @@ impl Punch {
         match event {
             Event::Go { wait } => self.on_go(now, wait),
             Event::Busy => self.on_busy(now),
-            Event::Heard { from } => self.on_heard(now, from, out),
+            Event::Heard { from } => self.on_punch(now, from, out),
             Event::Arriving => {
                 if let State::Punching(round) = &mut self.state {
-                    round.arriving = true;
+                    round.is_peer_dialling = true;
                 }
             }
-            Event::Connected { by } => self.on_connected(by, out),
-            Event::Closed { by } => self.on_closed(now, by, out),
+            Event::Connected { by } => self.on_connected(by),
+            Event::Closed { by } => {
+                if self.state == State::Direct(by) {
+                    self.pause(now, ROUND_GAP);
+                }
+            }
             Event::NetworkChanged => self.on_network_change(now, out),
             Event::Timeout => self.on_timeout(now, out),
         }
@@ -184,20 +183,23 @@ impl Punch {
             State::Armed { at } => Some(at),
             State::Punching(round) => Some(round.next()),
             State::Silent { until } => self.setup.asks.then_some(until),
-            State::Direct => None,
+            State::Direct(_) => None,
         }
     }
 
     /// Whether a direct connection is open.
     #[must_use]
     pub const fn is_direct(&self) -> bool {
-        self.ours || self.theirs
+        self.direct().is_some()
     }
 
-    /// Ignored events: at the wrong time, or from another host than the peer's.
+    /// The side that dialled the direct connection in use.
     #[must_use]
-    pub const fn untimely(&self) -> u64 {
-        self.untimely
+    pub const fn direct(&self) -> Option<Dialler> {
+        match self.state {
+            State::Direct(by) => Some(by),
+            _ => None,
+        }
     }
 
     /// The side whose connection stays if both dialled.
@@ -213,51 +215,46 @@ impl Punch {
         let ready = match self.state {
             State::Waiting { .. } => true,
             // The asking side leaves this state before it asks.
-            State::Silent { until } => !self.setup.asks && now + TOLERANCE >= until,
-            State::Armed { .. } | State::Punching(_) | State::Direct => false,
+            State::Silent { until } => !self.setup.asks && now + GAP_TOLERANCE >= until,
+            State::Armed { .. } | State::Punching(_) | State::Direct(_) => false,
         };
         if ready {
-            self.refused = 0;
+            self.refusals = 0;
             self.state = State::Armed {
                 at: now + wait.min(LONGEST_WAIT),
             };
-        } else {
-            self.untimely += 1;
         }
     }
 
     /// Asks again soon. After too many refusals, the timeout of the request ends the round.
     fn on_busy(&mut self, now: Instant) {
         if let State::Waiting { until: Some(_) } = self.state
-            && self.refused < MAX_REFUSED
+            && self.refusals < MAX_REFUSED
         {
-            self.refused += 1;
-            self.state = State::Silent { until: now + BUSY };
+            self.refusals += 1;
+            self.state = State::Silent {
+                until: now + BUSY_RETRY_DELAY,
+            };
         }
     }
 
-    fn on_heard(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
-        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+    fn on_punch(&mut self, now: Instant, from: SocketAddr, out: &mut Vec<Action>) {
+        let from = canonical(from);
         // The peer may choose the port, never the host.
-        let may_be_peer = self.setup.targets.iter().any(|target| target.ip() == from.ip());
+        if !self.setup.targets.iter().any(|target| target.ip() == from.ip()) {
+            return;
+        }
         let mut round = match self.state {
             State::Punching(round) => round,
             // The punch came through before this node sent one, so an answer will too.
             State::Waiting { .. } | State::Armed { .. } => Round::new(now),
             // Between rounds nothing is sent, and a connection needs no punches.
-            State::Silent { .. } | State::Direct => {
-                self.untimely += 1;
-                return;
-            }
+            State::Silent { .. } | State::Direct(_) => return,
         };
-        if !may_be_peer {
-            self.untimely += 1;
-            return;
-        }
-        if round.heard.is_none() {
-            round.heard = Some((from, now));
-            out.extend([Action::Punch { to: from }; ANSWERS]);
-            self.sent = Some(now);
+        if round.received.is_none() {
+            round.received = Some((from, now));
+            out.extend([Action::Punch { to: from }; REPLY_PUNCHES]);
+            self.last_sent = Some(now);
             if self.preferred() == Dialler::Us {
                 round.dialled = true;
                 out.push(Action::Dial { to: from });
@@ -266,40 +263,11 @@ impl Punch {
         self.state = State::Punching(round);
     }
 
-    fn on_connected(&mut self, by: Dialler, out: &mut Vec<Action>) {
-        let preferred = self.preferred();
-        let (this, other) = match by {
-            Dialler::Us => (&mut self.ours, &mut self.theirs),
-            Dialler::Peer => (&mut self.theirs, &mut self.ours),
-        };
-        let other_by = match by {
-            Dialler::Us => Dialler::Peer,
-            Dialler::Peer => Dialler::Us,
-        };
-        // A newer connection of the same side replaces the older one, which the transport has closed.
-        if by != preferred && *other {
-            out.push(Action::Retire { by });
-            return;
-        }
-        *this = true;
-        out.push(Action::Use { by });
-        if *other {
-            *other = false;
-            out.push(Action::Retire { by: other_by });
-        }
-        self.missed = 0;
-        self.state = State::Direct;
-    }
-
-    fn on_closed(&mut self, now: Instant, by: Dialler, out: &mut Vec<Action>) {
-        let was_direct = self.is_direct();
-        match by {
-            Dialler::Us => self.ours = false,
-            Dialler::Peer => self.theirs = false,
-        }
-        if was_direct && !self.is_direct() {
-            out.push(Action::FallBack);
-            self.fall_silent(now, SILENCE);
+    /// A newer connection of the same side replaces the older one. The driver closes the connection that is not in use.
+    fn on_connected(&mut self, by: Dialler) {
+        if self.state != State::Direct(self.preferred()) {
+            self.failed_rounds = 0;
+            self.state = State::Direct(by);
         }
     }
 
@@ -309,43 +277,42 @@ impl Punch {
             return;
         }
         self.stop_dial(out);
-        self.missed = 0;
+        self.failed_rounds = 0;
         // Routers of the previous network do not matter any more.
-        self.sent = None;
-        self.fall_silent(now, SILENCE);
+        self.last_sent = None;
+        self.pause(now, ROUND_GAP);
     }
 
     fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
         match self.state {
-            State::Waiting { until: Some(until) } if until <= now => self.miss(now, out),
+            State::Waiting { until: Some(until) } if until <= now => self.fail_round(now, out),
             State::Armed { at } if at <= now => {
                 self.state = State::Punching(Round::new(now));
                 self.on_timeout(now, out);
             }
-            State::Punching(round) if round.ends() <= now => self.miss(now, out),
-            State::Punching(round) => self.go_on(now, round, out),
+            State::Punching(round) if round.ends() <= now => self.fail_round(now, out),
+            State::Punching(round) => self.continue_round(now, round, out),
             State::Silent { until } if until <= now && self.setup.asks => {
                 out.push(Action::Ask);
                 self.state = State::Waiting {
-                    until: Some(now + GO_WITHIN),
+                    until: Some(now + GO_TIMEOUT),
                 };
             }
-            State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct => {}
+            State::Waiting { .. } | State::Armed { .. } | State::Silent { .. } | State::Direct(_) => {}
         }
     }
 
     /// Sends due punches, and dials when it is time.
-    fn go_on(&mut self, now: Instant, mut round: Round, out: &mut Vec<Action>) {
+    fn continue_round(&mut self, now: Instant, mut round: Round, out: &mut Vec<Action>) {
         if round.is_due(now) {
-            let heard = round.heard.map(|(from, _)| from);
-            let targets = heard
-                .as_ref()
-                .map_or(&self.setup.targets[..], std::slice::from_ref);
-            out.extend(targets.iter().map(|&to| Action::Punch { to }));
-            self.sent = Some(now);
+            match round.received {
+                Some((to, _)) => out.push(Action::Punch { to }),
+                None => out.extend(self.setup.targets.iter().map(|&to| Action::Punch { to })),
+            }
+            self.last_sent = Some(now);
             round.skip_to(now);
         }
-        if let (Some(at), Some((to, _))) = (round.dials_at(), round.heard)
+        if let (Some(at), Some((to, _))) = (round.dials_at(), round.received)
             && at <= now
         {
             round.dialled = true;
@@ -354,18 +321,18 @@ impl Punch {
         self.state = State::Punching(round);
     }
 
-    fn miss(&mut self, now: Instant, out: &mut Vec<Action>) {
+    fn fail_round(&mut self, now: Instant, out: &mut Vec<Action>) {
         self.stop_dial(out);
         out.push(Action::Missed);
-        self.missed += 1;
-        self.refused = 0;
+        self.failed_rounds += 1;
+        self.refusals = 0;
         // A stopped handshake may have sent packets until now.
-        self.sent = Some(now);
-        if self.missed >= MAX_ROUNDS {
-            self.missed = 0;
-            self.fall_silent(now, PAUSE);
+        self.last_sent = Some(now);
+        if self.failed_rounds >= MAX_ROUNDS {
+            self.failed_rounds = 0;
+            self.pause(now, FAILURE_BACKOFF);
         } else {
-            self.fall_silent(now, SILENCE);
+            self.pause(now, ROUND_GAP);
         }
     }
 
@@ -376,8 +343,10 @@ impl Punch {
     }
 
     /// No packets until `pause` after the last one.
-    fn fall_silent(&mut self, now: Instant, pause: Duration) {
-        let until = self.sent.map_or(now, |sent| (sent + pause).max(now));
+    fn pause(&mut self, now: Instant, pause: Duration) {
+        let until = self
+            .last_sent
+            .map_or(now, |last_sent| (last_sent + pause).max(now));
         self.state = State::Silent { until };
     }
 }

@@ -1,4 +1,7 @@
-//! Rate limits: a number of grants within a sliding window, in total and per key.
+//! Exact rate limits: a log of the grants within a sliding window.
+//!
+//! A [`TokenBucket`](kad_core::TokenBucket) cannot replace it. A bucket that allows a burst of 12 and 12 per minute
+//! grants up to 23 in one minute, and these limits hold in every window. Callers also read which keys had grants.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, Ipv4Addr};
@@ -6,35 +9,30 @@ use std::net::{IpAddr, Ipv4Addr};
 use kad_core::{Duration, Instant};
 
 use super::candidates::is_local;
-use super::prefix::{host, site};
+use super::prefix::{host, subnet};
 use crate::wire::Scope;
 
-/// Counts the grants within a sliding window exactly. It never holds more entries than the total limit, so a peer
-/// that asks under many keys costs no more memory.
+/// It never holds more entries than the total limit, so a peer that asks under many keys costs no more memory.
 #[derive(Debug)]
 pub(crate) struct RateLimiter<K> {
     window: Duration,
-    in_all: usize,
+    total_limit: usize,
     granted: VecDeque<(Instant, K)>,
 }
 
-impl<K: PartialEq> RateLimiter<K> {
-    pub(crate) const fn new(window: Duration, in_all: usize) -> Self {
+impl<K> RateLimiter<K> {
+    pub(crate) const fn new(window: Duration, total_limit: usize) -> Self {
         Self {
             window,
-            in_all,
+            total_limit,
             granted: VecDeque::new(),
         }
     }
 
-    /// Whether `key`, which has a limit of `each`, may have one more grant.
-    pub(crate) fn has(&self, now: Instant, key: &K, each: usize) -> bool {
-        self.grants(now).count() < self.in_all && self.grants(now).filter(|of| *of == key).count() < each
-    }
-
-    /// Whether a key that matches `is_like` had a grant within the window.
-    pub(crate) fn recent(&self, now: Instant, is_like: impl Fn(&K) -> bool) -> bool {
-        self.grants(now).any(is_like)
+    /// Whether another grant is within the total limit, and within `limit` for the keys that match.
+    pub(crate) fn allows(&self, now: Instant, limit: usize, matches: impl Fn(&K) -> bool) -> bool {
+        self.grants(now).count() < self.total_limit
+            && self.grants(now).filter(|key| matches(key)).count() < limit
     }
 
     /// The key of each grant within the window.
@@ -48,10 +46,8 @@ impl<K: PartialEq> RateLimiter<K> {
 
     /// Records a grant.
     pub(crate) fn take(&mut self, now: Instant, key: K) {
-        while self
-            .granted
-            .front()
-            .is_some_and(|(at, _)| now.since(*at) >= self.window || self.granted.len() >= self.in_all)
+        while let Some((at, _)) = self.granted.front()
+            && (now.since(*at) >= self.window || self.granted.len() >= self.total_limit)
         {
             self.granted.pop_front();
         }
@@ -62,36 +58,37 @@ impl<K: PartialEq> RateLimiter<K> {
 /// Limits what others can make this node send to any one host, to its subnet, and in total.
 #[derive(Debug)]
 pub(crate) struct TargetLimiter {
-    hosts: RateLimiter<IpAddr>,
-    sites: RateLimiter<IpAddr>,
+    /// Host and subnet of each destination.
+    sent: RateLimiter<(IpAddr, IpAddr)>,
     per_host: usize,
-    per_site: usize,
+    per_subnet: usize,
 }
 
 impl TargetLimiter {
-    pub(crate) const fn new(window: Duration, per_host: usize, per_site: usize, in_all: usize) -> Self {
+    pub(crate) const fn new(window: Duration, per_host: usize, per_subnet: usize, total: usize) -> Self {
         Self {
-            hosts: RateLimiter::new(window, in_all),
-            sites: RateLimiter::new(window, in_all),
+            sent: RateLimiter::new(window, total),
             per_host,
-            per_site,
+            per_subnet,
         }
     }
 
     /// Whether one more packet or dial may go to this host; if so, it counts. In [`Scope::Global`] all private
     /// addresses are one subnet: the network of this node.
     pub(crate) fn take(&mut self, now: Instant, to: IpAddr, scope: Scope) -> bool {
-        let site = match scope == Scope::Global && is_local(to) {
+        let subnet = match scope == Scope::Global && is_local(to) {
             true => Ipv4Addr::UNSPECIFIED.into(),
-            false => site(to, scope),
+            false => subnet(to, scope),
         };
         let host = host(to);
-        let granted = self.hosts.has(now, &host, self.per_host) && self.sites.has(now, &site, self.per_site);
-        if granted {
-            self.hosts.take(now, host);
-            self.sites.take(now, site);
+        let is_allowed = self.sent.allows(now, self.per_host, |(known, _)| *known == host)
+            && self
+                .sent
+                .allows(now, self.per_subnet, |(_, known)| *known == subnet);
+        if is_allowed {
+            self.sent.take(now, (host, subnet));
         }
-        granted
+        is_allowed
     }
 }
 
@@ -112,7 +109,7 @@ mod tests {
                 let now = Instant::from_micros(secs * 1_000_000);
                 let recent: Vec<_> = granted.iter().filter(|(at, _)| secs - at < 10).collect();
                 let expected = recent.len() < 6 && recent.iter().filter(|(_, of)| *of == key).count() < 3;
-                prop_assert_eq!(limiter.has(now, &key, 3), expected);
+                prop_assert_eq!(limiter.allows(now, 3, |of| *of == key), expected);
                 if expected {
                     limiter.take(now, key);
                     granted.push((secs, key));

@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use kad_core::{Duration, Instant, NodeId};
 
 use super::keyed_rng::KeyedRng;
-use super::prefix::{Family, site};
+use super::prefix::{Family, subnet};
 use crate::wire::Scope;
 
 /// Reservations that a node holds, all listed in its peer record; two relays may fail at once.
@@ -20,405 +20,339 @@ pub const MAX_RESERVED: usize = 3;
 /// Known relays. When full, the slowest one without a reservation is replaced.
 const MAX_RELAYS: usize = 32;
 
-/// Timeout of a reservation request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff after a relay refused or did not answer.
-const REST: Duration = Duration::from_secs(600);
+const RELAY_BACKOFF: Duration = Duration::from_secs(600);
 
 /// First backoff after a busy answer. The causes pass soon: a full request queue, rate limits per minute, or a
 /// pending check of this node's address, which takes 4 s.
-const BUSY: Duration = Duration::from_secs(10);
+const BUSY_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds [`REST`].
-const DOUBLED_AT_MOST: u32 = 6;
+/// The backoff doubles with each consecutive busy answer, this often at most, and never exceeds [`RELAY_BACKOFF`].
+const BACKOFF_DOUBLINGS: u32 = 6;
 
 /// Shortest lifetime that is assumed of a reservation, so that no relay can make this node renew constantly.
-const SHORTEST: Duration = Duration::from_secs(120);
+const SHORTEST_LIFETIME: Duration = Duration::from_secs(120);
 
 /// Longest lifetime that is assumed, so that a relay that lost the reservation is noticed.
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// At renewal, another relay replaces the current one if its round trip is shorter by this factor.
-const CLEARLY_NEARER: u32 = 2;
+const REPLACEMENT_RTT_FACTOR: u32 = 2;
 
-/// Inputs of [`Reservations`].
+/// A request to send to a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Event {
-    /// Whether the node needs relays, which is so in [client mode](super::reachability::Role::Client).
-    Needed(bool),
-    /// A server with a direct connection to this node, or a new round-trip time of it.
-    RelayKnown {
-        /// Its id.
-        relay: NodeId,
-        /// Its address, to which the reservation connects. It does not change while there is a reservation.
-        at: SocketAddr,
-        /// Its address in the other IP family.
-        also: Option<SocketAddr>,
-        /// Round-trip time of the connection.
-        rtt: Duration,
-    },
-    /// The connection to a relay is closed, which ends its reservation.
-    RelayGone {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// A relay answered an [`Action::Reserve`].
-    Granted {
-        /// Its id.
-        relay: NodeId,
-        /// Lifetime of the reservation.
-        lifetime: Duration,
-    },
-    /// A relay is overloaded for the moment, or did not answer.
-    Busy {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// A relay refused.
-    Refused {
-        /// Its id.
-        relay: NodeId,
-    },
-    /// Network interfaces changed: all backoffs end, as relays may accept the new address. Closed connections are
-    /// reported separately.
-    NetworkChanged,
-    /// The time returned by [`Reservations::poll_timeout`] has come.
-    Timeout,
-}
-
-/// Outputs of [`Reservations`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
-    /// Request or renew a reservation, and keep the connection alive from now on. The driver answers with
-    /// [`Event::Granted`], [`Event::Busy`] or [`Event::Refused`].
+pub(super) enum Request {
+    /// Its result is passed to [`Reservations::on_granted`], [`Reservations::on_busy`] or [`Reservations::on_refused`].
     Reserve {
-        /// The relay.
         relay: NodeId,
     },
-    /// Give up a reservation.
     Release {
-        /// The relay.
         relay: NodeId,
     },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    Idle {
-        rests_until: Instant,
-    },
-    Asked {
-        until: Instant,
-    },
-    Held {
-        renew: Instant,
-        ends: Instant,
-    },
-    /// Still valid while the renewal is in flight.
-    Renewing {
-        until: Instant,
-        ends: Instant,
-    },
-}
-
-impl State {
-    const fn is_held(self) -> bool {
-        matches!(self, Self::Held { .. } | Self::Renewing { .. })
-    }
-
-    const fn is_idle(self) -> bool {
-        matches!(self, Self::Idle { .. })
-    }
+    Idle { backoff_until: Instant },
+    Requested { until: Instant },
+    Held { renew_at: Instant, expires_at: Instant },
+    Renewing { until: Instant, expires_at: Instant },
 }
 
 #[derive(Debug)]
 struct Relay {
     id: NodeId,
+    /// The address to which the reservation connects. It does not change while there is a reservation.
     at: SocketAddr,
+    /// Its address in the other family.
     also: Option<SocketAddr>,
-    site: IpAddr,
+    subnet: IpAddr,
     rtt: Duration,
     state: State,
     /// Consecutive busy answers.
     busy: u32,
 }
 
-/// The reservations of a node.
+impl Relay {
+    const fn family(&self) -> Family {
+        Family::of(self.subnet)
+    }
+
+    /// A reservation stays valid while its renewal is in flight.
+    const fn is_held(&self) -> bool {
+        matches!(self.state, State::Held { .. } | State::Renewing { .. })
+    }
+
+    const fn is_idle(&self) -> bool {
+        matches!(self.state, State::Idle { .. })
+    }
+
+    /// Whether it is idle and not in backoff.
+    fn is_available(&self, now: Instant) -> bool {
+        matches!(self.state, State::Idle { backoff_until } if backoff_until <= now)
+    }
+
+    const fn set_idle(&mut self, backoff_until: Instant) {
+        self.state = State::Idle { backoff_until };
+    }
+
+    const fn release(&mut self, backoff_until: Instant) -> Request {
+        self.set_idle(backoff_until);
+        Request::Release { relay: self.id }
+    }
+}
+
+/// The known relays of a node, and its reservations at them. [`Self::poll_requests`] is due after each input.
 #[derive(Debug)]
-pub struct Reservations {
+pub(super) struct Reservations {
     scope: Scope,
-    draws: KeyedRng,
+    rng: KeyedRng,
     needed: bool,
     relays: Vec<Relay>,
+    requests: Vec<Request>,
 }
 
 impl Reservations {
-    /// Without relays or reservations. The seed draws the jitter of renewals and backoffs.
-    #[must_use]
-    pub fn new(scope: Scope, seed: &[u8; 32]) -> Self {
+    pub(super) fn new(scope: Scope, seed: &[u8; 32]) -> Self {
         Self {
             scope,
-            draws: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
+            rng: KeyedRng::new(seed, "nautilus-kad 2026-11 reservations"),
             needed: false,
             relays: Vec::new(),
+            requests: Vec::new(),
         }
     }
 
-    /// Handles one event and appends the resulting actions to `out`: at most two for each reservation.
-    pub fn handle(&mut self, now: Instant, event: Event, out: &mut Vec<Action>) {
-        match event {
-            Event::Needed(needed) => self.needed = needed,
-            Event::RelayKnown { relay, at, also, rtt } => self.on_relay(relay, at, also, rtt),
-            Event::RelayGone { relay } => self.relays.retain(|known| known.id != relay),
-            Event::Granted { relay, lifetime } => self.on_grant(now, relay, lifetime, out),
-            Event::Busy { relay } => self.on_busy(now, relay),
-            Event::Refused { relay } => {
-                if let Some(known) = self.find(relay).filter(|known| !known.state.is_idle()) {
-                    known.busy = 0;
-                    known.state = State::Idle {
-                        rests_until: now + REST,
-                    };
-                }
-            }
-            Event::NetworkChanged => {
-                for relay in self.relays.iter_mut().filter(|relay| relay.state.is_idle()) {
-                    relay.busy = 0;
-                    relay.state = State::Idle { rests_until: now };
-                }
-            }
-            Event::Timeout => self.on_timeout(now, out),
-        }
+    /// Returns the requests that make missing reservations, renew due ones, and release those that are not needed.
+    pub(super) fn poll_requests(&mut self, now: Instant) -> Vec<Request> {
         if self.needed {
-            self.reserve(now, out);
+            self.release_for_other_family(now);
+            self.reserve_missing(now);
         } else {
-            self.release_all(out);
+            let in_use = self.relays.iter_mut().filter(|relay| !relay.is_idle());
+            self.requests
+                .extend(in_use.map(|relay| relay.release(Instant::ZERO)));
         }
+        std::mem::take(&mut self.requests)
     }
 
-    /// When [`Event::Timeout`] is due; later than the time of the latest timeout.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<Instant> {
-        // The end of a backoff matters only while reservations are missing.
-        let wants = self.needed && self.taken().count() < MAX_RESERVED;
+    /// When a request times out, or a renewal is due, or a backoff ends while reservations are missing.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let is_missing = self.needed && self.in_use().count() < MAX_RESERVED;
         let due = |relay: &Relay| match relay.state {
-            State::Idle { rests_until } => (wants && self.is_elsewhere(relay.site)).then_some(rests_until),
-            State::Asked { until } | State::Renewing { until, .. } => Some(until),
-            State::Held { renew, .. } => Some(renew),
+            State::Idle { backoff_until } => {
+                (is_missing && self.is_subnet_free(relay.subnet)).then_some(backoff_until)
+            }
+            State::Requested { until } | State::Renewing { until, .. } => Some(until),
+            State::Held { renew_at, .. } => Some(renew_at),
         };
         self.relays.iter().filter_map(due).min()
     }
 
     /// Relays with a valid reservation, nearest first; at most [`MAX_RESERVED`].
-    pub fn held(&self) -> impl Iterator<Item = NodeId> {
-        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.state.is_held()).collect();
+    pub(super) fn held(&self) -> impl Iterator<Item = NodeId> {
+        let mut held: Vec<_> = self.relays.iter().filter(|relay| relay.is_held()).collect();
         held.sort_by_key(|relay| (relay.rtt, relay.id));
         held.into_iter().map(|relay| relay.id)
     }
 
-    /// The addresses of a relay: the one that this node uses, and the one in the other IP family.
-    #[must_use]
-    pub fn address(&self, relay: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
-        let known = self.relays.iter().find(|known| known.id == relay)?;
-        Some((known.at, known.also))
+    /// The addresses of a relay: the one that this node uses, and the one in the other family.
+    pub(super) fn address(&self, id: NodeId) -> Option<(SocketAddr, Option<SocketAddr>)> {
+        let relay = self.relays.iter().find(|relay| relay.id == id)?;
+        Some((relay.at, relay.also))
     }
 
     /// Whether reservations are needed, but each known relay of this family is in backoff or none is known. A relay
     /// in backoff may have announced an address that is not its own.
-    #[must_use]
-    pub fn lacks(&self, now: Instant, family: Family) -> bool {
-        let rests = |relay: &Relay| matches!(relay.state, State::Idle { rests_until } if rests_until > now);
-        let is_of_use = |relay: &Relay| Family::of(relay.site) == family && !rests(relay);
-        self.needed && !self.relays.iter().any(is_of_use)
+    pub(super) fn lacks_family(&self, now: Instant, family: Family) -> bool {
+        let mut of_family = self.relays.iter().filter(|relay| relay.family() == family);
+        self.needed && of_family.all(|relay| relay.is_idle() && !relay.is_available(now))
     }
 
     /// Whether too few relays are known to replace lost ones: fewer than twice [`MAX_RESERVED`].
-    #[must_use]
-    pub fn is_short(&self) -> bool {
+    pub(super) const fn has_few_relays(&self) -> bool {
         self.needed && self.relays.len() < 2 * MAX_RESERVED
     }
 
-    /// Relays with a valid or requested reservation.
-    fn taken(&self) -> impl Iterator<Item = &Relay> {
-        self.relays.iter().filter(|relay| !relay.state.is_idle())
+    pub(super) const fn set_needed(&mut self, needed: bool) {
+        self.needed = needed;
     }
 
-    fn is_elsewhere(&self, site: IpAddr) -> bool {
-        self.taken().all(|relay| relay.site != site)
-    }
-
-    fn has_family(&self, family: Family) -> bool {
-        self.taken().any(|relay| Family::of(relay.site) == family)
-    }
-
-    fn find(&mut self, relay: NodeId) -> Option<&mut Relay> {
-        self.relays.iter_mut().find(|known| known.id == relay)
-    }
-
-    fn on_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
+    /// Adds a server that has a direct connection to this node, or updates its round-trip time.
+    pub(super) fn add_relay(&mut self, id: NodeId, at: SocketAddr, also: Option<SocketAddr>, rtt: Duration) {
         if !self.scope.admits_host(at.ip()) {
             return;
         }
-        let site = site(at.ip(), self.scope);
-        if let Some(known) = self.find(id) {
+        let subnet = subnet(at.ip(), self.scope);
+        if let Some(known) = find(&mut self.relays, id) {
             known.rtt = rtt;
-            if known.state.is_idle() {
-                (known.at, known.also, known.site) = (at, also, site);
+            if known.is_idle() {
+                (known.at, known.also, known.subnet) = (at, also, subnet);
             }
             return;
         }
         if self.relays.len() >= MAX_RELAYS {
-            let idle = (0..self.relays.len()).filter(|&index| self.relays[index].state.is_idle());
+            let idle = (0..self.relays.len()).filter(|&index| self.relays[index].is_idle());
             match idle.max_by_key(|&index| self.relays[index].rtt) {
                 Some(slowest) if rtt < self.relays[slowest].rtt => drop(self.relays.swap_remove(slowest)),
                 _ => return,
             }
         }
-        let state = State::Idle {
-            rests_until: Instant::ZERO,
-        };
-        let busy = 0;
+        let backoff_until = Instant::ZERO;
         self.relays.push(Relay {
             id,
             at,
             also,
-            site,
+            subnet,
             rtt,
-            state,
-            busy,
+            state: State::Idle { backoff_until },
+            busy: 0,
         });
     }
 
-    fn on_grant(&mut self, now: Instant, relay: NodeId, lifetime: Duration, out: &mut Vec<Action>) {
-        let lifetime = lifetime.clamp(SHORTEST, LONGEST);
-        // Jitter keeps reservations that began together from being renewed together.
-        let renew = now + self.draws.lengthened(lifetime / 2);
-        let ends = now + lifetime;
-        match self.find(relay) {
-            Some(known) if !known.state.is_idle() => {
-                (known.state, known.busy) = (State::Held { renew, ends }, 0);
+    pub(super) fn remove_relay(&mut self, id: NodeId) {
+        self.relays.retain(|relay| relay.id != id);
+    }
+
+    /// The node has connected from a private network to the internet, where peers cannot dial private relays.
+    pub(super) fn enter_global_scope(&mut self) {
+        self.scope = Scope::Global;
+        self.relays.retain_mut(|relay| {
+            relay.subnet = subnet(relay.at.ip(), Scope::Global);
+            let is_global = Scope::Global.admits_host(relay.at.ip());
+            if !is_global && !relay.is_idle() {
+                self.requests.push(Request::Release { relay: relay.id });
             }
+            is_global
+        });
+    }
+
+    /// Ends all backoffs, as relays may accept the new address.
+    pub(super) fn on_network_change(&mut self, now: Instant) {
+        for relay in self.relays.iter_mut().filter(|relay| relay.is_idle()) {
+            relay.busy = 0;
+            relay.set_idle(now);
+        }
+    }
+
+    pub(super) fn on_granted(&mut self, now: Instant, id: NodeId, lifetime: Duration) {
+        let lifetime = lifetime.clamp(SHORTEST_LIFETIME, LONGEST_LIFETIME);
+        // Jitter keeps reservations that began together from being renewed together.
+        let renew_at = now + self.rng.with_jitter(lifetime / 2);
+        let expires_at = now + lifetime;
+        match find(&mut self.relays, id) {
             // The answer came after its timeout, so the relay holds an unused reservation.
-            Some(_) => out.push(Action::Release { relay }),
+            Some(relay) if relay.is_idle() => self.requests.push(Request::Release { relay: id }),
+            Some(relay) => (relay.state, relay.busy) = (State::Held { renew_at, expires_at }, 0),
             None => {}
         }
     }
 
-    fn on_busy(&mut self, now: Instant, relay: NodeId) {
-        let Some(index) = self.relays.iter().position(|known| known.id == relay) else {
+    /// The relay is overloaded for the moment, or did not answer.
+    pub(super) fn on_busy(&mut self, now: Instant, id: NodeId) {
+        let Some(relay) = find(&mut self.relays, id) else {
             return;
         };
-        let busy = self.relays[index].busy;
+        let backoff = (BUSY_BACKOFF * (1 << relay.busy.min(BACKOFF_DOUBLINGS))).min(RELAY_BACKOFF);
         // Jitter keeps nodes that were refused together from retrying together.
-        let rests_until = now
-            + self
-                .draws
-                .lengthened((BUSY * (1 << busy.min(DOUBLED_AT_MOST))).min(REST));
-        let known = &mut self.relays[index];
-        known.state = match known.state {
+        let renew_at = now + self.rng.with_jitter(backoff);
+        match relay.state {
             State::Idle { .. } => return,
-            State::Renewing { ends, .. } if rests_until < ends => State::Held {
-                renew: rests_until,
-                ends,
-            },
-            // The reservation would expire before the next request.
-            State::Asked { .. } | State::Renewing { .. } => State::Idle { rests_until },
+            State::Renewing { expires_at, .. } if renew_at < expires_at => {
+                relay.state = State::Held { renew_at, expires_at };
+            }
+            // There is no reservation, or it would expire before the next request.
+            State::Requested { .. } | State::Renewing { .. } => relay.set_idle(renew_at),
             // A late answer.
-            held @ State::Held { .. } => held,
-        };
-        known.busy = busy.saturating_add(1);
+            State::Held { .. } => {}
+        }
+        relay.busy = relay.busy.saturating_add(1);
     }
 
-    fn on_timeout(&mut self, now: Instant, out: &mut Vec<Action>) {
+    pub(super) fn on_refused(&mut self, now: Instant, id: NodeId) {
+        if let Some(relay) = find(&mut self.relays, id).filter(|relay| !relay.is_idle()) {
+            relay.busy = 0;
+            relay.set_idle(now + RELAY_BACKOFF);
+        }
+    }
+
+    pub(super) fn on_timeout(&mut self, now: Instant) {
         for index in 0..self.relays.len() {
-            let relay = &self.relays[index];
-            let id = relay.id;
-            match relay.state {
-                State::Held { renew, ends } if renew <= now => {
-                    if self.has_nearer(now, index) {
-                        self.relays[index].state = State::Idle {
-                            rests_until: now + REST,
-                        };
-                        out.push(Action::Release { relay: id });
+            match self.relays[index].state {
+                State::Held { renew_at, expires_at } if renew_at <= now => {
+                    let has_nearer = self.has_nearer(now, &self.relays[index]);
+                    let relay = &mut self.relays[index];
+                    if has_nearer {
+                        self.requests.push(relay.release(now + RELAY_BACKOFF));
                     } else {
-                        let until = (now + ANSWER_WITHIN).min(ends);
-                        self.relays[index].state = State::Renewing { until, ends };
-                        out.push(Action::Reserve { relay: id });
+                        let until = (now + ANSWER_TIMEOUT).min(expires_at);
+                        relay.state = State::Renewing { until, expires_at };
+                        self.requests.push(Request::Reserve { relay: relay.id });
                     }
                 }
-                State::Asked { until } | State::Renewing { until, .. } if until <= now => {
-                    self.relays[index].state = State::Idle {
-                        rests_until: now + REST,
-                    };
+                State::Requested { until } | State::Renewing { until, .. } if until <= now => {
+                    self.relays[index].set_idle(now + RELAY_BACKOFF);
                 }
-                State::Idle { .. } | State::Asked { .. } | State::Held { .. } | State::Renewing { .. } => {}
+                _ => {}
             }
         }
     }
 
+    /// Relays with a valid or requested reservation.
+    fn in_use(&self) -> impl Iterator<Item = &Relay> {
+        self.relays.iter().filter(|relay| !relay.is_idle())
+    }
+
+    fn is_subnet_free(&self, subnet: IpAddr) -> bool {
+        self.in_use().all(|relay| relay.subnet != subnet)
+    }
+
+    fn uses_family(&self, family: Family) -> bool {
+        self.in_use().any(|relay| relay.family() == family)
+    }
+
     /// Whether another relay that could replace this one is clearly nearer.
-    fn has_nearer(&self, now: Instant, index: usize) -> bool {
-        let this = &self.relays[index];
-        let elsewhere = |site| {
-            self.taken()
-                .all(|relay| relay.site != site || relay.id == this.id)
-        };
+    fn has_nearer(&self, now: Instant, this: &Relay) -> bool {
+        let others = || self.in_use().filter(|relay| relay.id != this.id);
         self.relays.iter().any(|relay| {
-            let free = matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-            free && elsewhere(relay.site) && relay.rtt * CLEARLY_NEARER < this.rtt
+            relay.is_available(now)
+                && others().all(|other| other.subnet != relay.subnet)
+                && relay.rtt * REPLACEMENT_RTT_FACTOR < this.rtt
         })
     }
 
     /// Gives up the farthest reservation if all are in one IP family and a relay of the other one is available.
-    fn release_for_other_family(&mut self, now: Instant, out: &mut Vec<Action>) {
-        let held = self.relays.iter().filter(|relay| relay.state.is_held()).count();
-        let lacks = |relay: &Relay| !self.has_family(Family::of(relay.site));
-        let free = |relay: &Relay| matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-        if held < MAX_RESERVED || !self.relays.iter().any(|relay| lacks(relay) && free(relay)) {
+    fn release_for_other_family(&mut self, now: Instant) {
+        let adds_family = |relay: &Relay| relay.is_available(now) && !self.uses_family(relay.family());
+        if self.held().count() < MAX_RESERVED || !self.relays.iter().any(adds_family) {
             return;
         }
-        let reserved = self.relays.iter_mut().filter(|relay| relay.state.is_held());
-        if let Some(farthest) = reserved.max_by_key(|relay| (relay.rtt, relay.id)) {
-            farthest.state = State::Idle {
-                rests_until: now + REST,
-            };
-            out.push(Action::Release { relay: farthest.id });
-        }
+        let held = self.relays.iter_mut().filter(|relay| relay.is_held());
+        let farthest = held.max_by_key(|relay| (relay.rtt, relay.id));
+        self.requests
+            .extend(farthest.map(|relay| relay.release(now + RELAY_BACKOFF)));
     }
 
-    /// Requests missing reservations from the nearest available relays, each in another subnet.
-    fn reserve(&mut self, now: Instant, out: &mut Vec<Action>) {
-        self.release_for_other_family(now, out);
-        while self.taken().count() < MAX_RESERVED {
-            let free = (0..self.relays.len()).filter(|&index| {
-                let relay = &self.relays[index];
-                let rested = matches!(relay.state, State::Idle { rests_until } if rests_until <= now);
-                rested && self.is_elsewhere(relay.site)
-            });
-            // An IP family without a reservation comes first.
-            let nearest = free.min_by_key(|&index| {
-                let relay = &self.relays[index];
-                (self.has_family(Family::of(relay.site)), relay.rtt, relay.id)
-            });
-            let Some(nearest) = nearest else {
+    /// Asks the nearest available relays, each in another subnet. An IP family without a reservation comes first.
+    fn reserve_missing(&mut self, now: Instant) {
+        while self.in_use().count() < MAX_RESERVED {
+            let nearest = (self.relays.iter().enumerate())
+                .filter(|(_, relay)| relay.is_available(now) && self.is_subnet_free(relay.subnet))
+                .min_by_key(|(_, relay)| (self.uses_family(relay.family()), relay.rtt, relay.id));
+            let Some((index, relay)) = nearest else {
                 return;
             };
-            let relay = &mut self.relays[nearest];
-            relay.state = State::Asked {
-                until: now + ANSWER_WITHIN,
-            };
-            out.push(Action::Reserve { relay: relay.id });
+            self.requests.push(Request::Reserve { relay: relay.id });
+            let until = now + ANSWER_TIMEOUT;
+            self.relays[index].state = State::Requested { until };
         }
     }
+}
 
-    fn release_all(&mut self, out: &mut Vec<Action>) {
-        for relay in self.relays.iter_mut().filter(|relay| !relay.state.is_idle()) {
-            relay.state = State::Idle {
-                rests_until: Instant::ZERO,
-            };
-            out.push(Action::Release { relay: relay.id });
-        }
-    }
+fn find(relays: &mut [Relay], id: NodeId) -> Option<&mut Relay> {
+    relays.iter_mut().find(|relay| relay.id == id)
 }
 
 #[cfg(test)]

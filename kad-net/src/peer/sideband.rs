@@ -43,7 +43,7 @@ use self::punches::PunchTable;
 use self::routes::RouteTable;
 use crate::mutex::Mutex;
 use crate::nat::contacted::Contacted;
-use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId, Verdict};
+use crate::nat::relay::{MAX_DATAGRAM, Relay, SessionId};
 use crate::quic::address::{canonical, is_virtual};
 use crate::quic::clock::Clock;
 use crate::quic::counters::{Count, SocketCounters};
@@ -292,7 +292,7 @@ impl Sideband {
         let verdict = self
             .relay()
             .map(|relay| relay.lock().forward(now, session, from, size));
-        if let Some(Verdict::Forward { to }) = verdict {
+        if let Some(Ok(to)) = verdict {
             self.counters.count(Count::Forwarded);
             self.transmit(to, whole);
         } else {

@@ -38,7 +38,7 @@ impl Node {
         out
     }
 
-    fn look(&mut self) -> Vec<Action> {
+    fn report_connections(&mut self) -> Vec<Action> {
         let (open, routes) = (self.open.clone(), vec![Family::V4]);
         self.feed(Event::Connections { open, routes })
     }
@@ -87,7 +87,7 @@ impl Node {
         };
         for _ in 0..5 {
             node.now = node.now + Duration::from_secs(1);
-            let actions = node.look();
+            let actions = node.report_connections();
             node.serve(actions);
         }
         assert_eq!(node.agent.relays().count(), 3);
@@ -132,10 +132,64 @@ fn a_reservation_is_refreshed_every_15_seconds_and_lost_after_two_silent_refresh
 }
 
 #[test]
+fn only_a_dial_into_the_internet_ends_the_private_scope() {
+    let config = AgentConfig {
+        scope: Scope::Any,
+        ..agent().config
+    };
+    let private = Connection {
+        at: ([192, 168, 1, 8], 4001).into(),
+        ..connection(1)
+    };
+    let mut node = Node {
+        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        now: Instant::ZERO,
+        open: vec![private],
+    };
+    assert_eq!(node.report_connections(), []);
+    assert_eq!(
+        (node.agent.role(), node.agent.scope()),
+        (Role::Server, Scope::Any)
+    );
+    node.open.push(connection(2));
+    let actions = node.report_connections();
+    assert_eq!(actions[..2], [Action::WentPublic, Action::Role(Role::Client)]);
+    assert_eq!(node.agent.scope(), Scope::Global);
+}
+
+#[test]
+fn after_a_dial_into_the_internet_relays_are_public_and_in_different_subnets() {
+    let mut config = agent().config;
+    (config.scope, config.reachability.presume) = (Scope::Any, false);
+    let at = |n: u8, [a, b, c]: [u8; 3]| Connection {
+        at: ([a, b, c, n], 4001).into(),
+        ..connection(n.into())
+    };
+    let mut node = Node {
+        agent: Agent::new(config, agent().sockets, &[7; 32]),
+        now: Instant::ZERO,
+        open: (1..=3).map(|n| at(n, [192, 168, 1])).collect(),
+    };
+    let actions = node.report_connections();
+    node.serve(actions);
+    assert_eq!(node.agent.relays().count(), 3);
+
+    node.open.extend((4..=6).map(|n| at(n, [20, 0, 0])));
+    let actions = node.report_connections();
+    let asked = node.serve(actions);
+    let relays: Vec<_> = node.agent.relays().map(|(_, at, _)| at).collect();
+    assert!(
+        matches!(relays[..], [at] if Scope::Global.admits(at)),
+        "{relays:?}"
+    );
+    assert_eq!(asked.iter().filter(|it| **it == ReachRequest::Release).count(), 3);
+}
+
+#[test]
 fn a_server_whose_connection_has_ended_is_forgotten() {
     let mut node = Node::settled();
     node.open.truncate(5);
-    node.look();
+    node.report_connections();
     assert_eq!(node.agent.servers(), 5);
 }
 

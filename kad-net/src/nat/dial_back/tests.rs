@@ -35,22 +35,12 @@ fn dial_back(machine: &mut DialBack, now: Instant, helper: u64, to: SocketAddr) 
     machine.dial_back(now, id(helper), Probe { to, nonce }, DIAL_BACK_BYTES)
 }
 
-fn one(machine: &mut DialBack, now: Instant, event: Event) -> Vec<Probe> {
-    let mut out = Vec::new();
-    machine.handle(now, event, &mut out);
-    out
-}
-
 fn helper(targets: &[&str]) -> DialBack {
     let mut helper = DialBack::new(Scope::Global, &[1; 32]);
-    one(&mut helper, at(0), Event::OwnHost { ip: ip("9.9.9.9") });
+    helper.set_own_host(ip("9.9.9.9"));
     for (n, target) in (100..).zip(targets) {
-        let event = Event::TargetKnown {
-            target: id(n),
-            ip: ip(target),
-            dialled: true,
-        };
-        assert_eq!(one(&mut helper, at(0), event), []);
+        helper.add_target(id(n), ip(target), true);
+        assert_eq!(helper.due_probes(at(0)), []);
     }
     helper
 }
@@ -82,11 +72,11 @@ fn targets_in_a_third_subnet_are_preferred_and_are_never_on_either_host() {
         "8.8.8.8",
     ]);
     assert_eq!(asked(&mut helper, 0), [id(103)]);
-    one(&mut helper, at(0), Event::TargetGone { target: id(103) });
+    helper.remove_target(id(103));
     // All others share a subnet with one end, so those on a third host are used.
     assert_eq!(asked(&mut helper, 1), [id(100), id(101)]);
     for n in [100, 101] {
-        one(&mut helper, at(0), Event::TargetGone { target: id(n) });
+        helper.remove_target(id(n));
     }
     assert_eq!(asked(&mut helper, 2), []);
 }
@@ -100,7 +90,7 @@ fn an_address_is_probed_from_alternating_subnets() {
     let mut elsewhere = 0;
     for seed in 0..40 {
         let mut helper = helper(&names);
-        helper.draws = KeyedRng::new(&[seed; 32], "test");
+        helper.rng = KeyedRng::new(&[seed; 32], "test");
         let mut asked = Vec::new();
         for _ in 0..3 {
             asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
@@ -118,12 +108,7 @@ fn an_address_is_probed_from_alternating_subnets() {
 #[test]
 fn dialled_targets_are_preferred_over_callers() {
     let mut helper = helper(&["7.7.7.7", "6.6.6.6"]);
-    let caller = Event::TargetKnown {
-        target: id(5),
-        ip: ip("5.5.5.5"),
-        dialled: false,
-    };
-    one(&mut helper, at(0), caller);
+    helper.add_target(id(5), ip("5.5.5.5"), false);
     let mut asked = Vec::new();
     for _ in 0..3 {
         asked.push(check(&mut helper, at(0), 1, "8.8.8.8", "8.8.8.8:4001").unwrap());
@@ -132,7 +117,7 @@ fn dialled_targets_are_preferred_over_callers() {
 }
 
 #[test]
-fn requests_are_spread_within_the_limits_of_targets() {
+fn requests_are_distributed_within_the_limits_of_targets() {
     let mut helper = helper(&["7.7.7.7", "6.6.6.6", "5.5.5.5", "4.4.4.4", "3.3.3.3"]);
     let mut counts = std::collections::BTreeMap::new();
     for n in 0..MAX_PER_MINUTE as u64 {
@@ -148,10 +133,9 @@ fn requests_are_spread_within_the_limits_of_targets() {
 fn after_moving_to_the_internet_private_addresses_are_refused() {
     let mut helper = DialBack::new(Scope::Any, &[1; 32]);
     for (n, target) in [(100, "192.168.1.9"), (101, "7.7.7.7")] {
-        let (target, ip, dialled) = (id(n), ip(target), true);
-        one(&mut helper, at(0), Event::TargetKnown { target, ip, dialled });
+        helper.add_target(id(n), ip(target), true);
     }
-    one(&mut helper, at(0), Event::WentPublic);
+    helper.enter_global_scope();
     assert_eq!(asked(&mut helper, 0), [id(101)]);
     let private = "192.168.1.9:4001".parse().unwrap();
     assert_eq!(
@@ -210,7 +194,7 @@ fn three_probes_are_sent_within_a_second() {
     assert_eq!(dial_back(&mut target, at(5), 1, probe.to), Ok(()));
     let mut sent = Vec::new();
     while let Some(due) = target.poll_timeout() {
-        sent.push((due, one(&mut target, due, Event::Timeout)));
+        sent.push((due, target.due_probes(due)));
     }
     assert_eq!(sent, [5, 305, 905].map(|millis| (at(millis), vec![probe])));
 }
@@ -246,7 +230,7 @@ fn colluding_helpers_cannot_flood_a_host_or_subnet() {
         let to = ([8, 8, 8, n as u8], 4000).into();
         probes += usize::from(dial_back(&mut target, at(n), n, to).is_ok());
     }
-    assert_eq!(probes, MAX_PER_SITE);
+    assert_eq!(probes, MAX_PER_SUBNET);
 }
 
 proptest! {
@@ -256,26 +240,26 @@ proptest! {
         asks in prop::collection::vec((0u64..3000, 0u64..6, 0u8..6, any::<bool>(), 150usize..300), 0..300),
     ) {
         let mut machine = helper(&["7.7.7.7", "6.6.6.6"]);
-        let (mut millis, mut came, mut went) = (0, 0, 0);
+        let (mut millis, mut received, mut sent) = (0, 0, 0);
         for (wait, peer, last, as_helper, bytes) in asks {
             millis += wait;
             let mut out = Vec::new();
             while let Some(due) = machine.poll_timeout().filter(|due| *due <= at(millis)) {
-                machine.handle(due, Event::Timeout, &mut out);
+                out.extend(machine.due_probes(due));
             }
             let host = [8, 8, 8, last];
             let address = SocketAddr::from((host, 4001));
-            came += bytes;
-            went += out.len() * (PROBE_BYTES + HEADER_BYTES);
+            received += bytes;
+            sent += out.len() * (PROBE_BYTES + HEADER_BYTES);
             if as_helper {
                 let target = machine.check(at(millis), id(peer), host.into(), address, bytes);
-                went += target.map_or(0, |_| DIAL_BACK_BYTES);
+                sent += target.map_or(0, |_| DIAL_BACK_BYTES);
             } else {
                 let probe = Probe { to: address, nonce: [0; 16] };
                 // A refused request causes no probe, which the count of bytes shows.
                 let _ = machine.dial_back(at(millis), id(peer), probe, bytes);
             }
-            prop_assert!(went <= came);
+            prop_assert!(sent <= received);
             prop_assert!(machine.due.len() <= 3 * MAX_PER_MINUTE);
         }
     }

@@ -8,11 +8,11 @@ use kad_core::{Duration, Instant};
 use super::PORT;
 
 /// Lifetime of a flow without an answer, as in Linux (`nf_conntrack_udp_timeout`).
-pub(super) const UNANSWERED: Duration = Duration::from_secs(30);
+pub(super) const UNANSWERED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Lifetime of an answered flow, as in Linux (`nf_conntrack_udp_timeout_stream`) and RFC 4787 (REQ-5). Packets in
 /// either direction renew it.
-pub(super) const ANSWERED: Duration = Duration::from_secs(120);
+pub(super) const ANSWERED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Flows of one host, ten times a full connection pool. When full, the flow that ends first is dropped.
 const MAX_FLOWS: usize = 4_096;
@@ -25,7 +25,7 @@ struct Flow {
 }
 
 /// The flows of one host, by remote address.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Flows {
     flows: BTreeMap<SocketAddr, Flow>,
     /// When the last flow with the host's own port ends.
@@ -35,14 +35,6 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    pub(super) const fn new() -> Self {
-        Self {
-            flows: BTreeMap::new(),
-            open_until: Instant::ZERO,
-            sweep_at: 64,
-        }
-    }
-
     /// The external port of the flow to an address.
     pub(super) fn port(&self, now: Instant, remote: SocketAddr) -> Option<u16> {
         let flow = self.flows.get(&remote).filter(|flow| now < flow.until)?;
@@ -90,7 +82,12 @@ impl Flows {
 
     fn renew(&mut self, now: Instant, remote: SocketAddr) {
         if let Some(flow) = self.flows.get_mut(&remote) {
-            flow.until = now + if flow.answered { ANSWERED } else { UNANSWERED };
+            flow.until = now
+                + if flow.answered {
+                    ANSWERED_TIMEOUT
+                } else {
+                    UNANSWERED_TIMEOUT
+                };
             if flow.port == PORT {
                 self.open_until = self.open_until.max(flow.until);
             }

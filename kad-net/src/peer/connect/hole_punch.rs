@@ -270,8 +270,6 @@ impl HolePunchTask {
             Action::Missed => {
                 self.stay_relayed("no packet came through directly; that is tried again from time to time");
             }
-            // The session chooses the best path by the same rule and closes the other one.
-            Action::Use { .. } | Action::Retire { .. } | Action::FallBack => {}
         }
     }
 

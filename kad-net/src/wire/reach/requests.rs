@@ -1,22 +1,20 @@
 //! Bodies of NAT traversal requests.
 
+use std::net::SocketAddr;
+
 use bytes::Bytes;
 use kad_core::NodeId;
 
 use super::{
-    ReachRequest, kind, read_host, read_session, read_socket, read_wait, write_host, write_session,
-    write_socket, write_wait,
+    ReachRequest, begin, kind, read_host, read_session, read_wait, write_host, write_session, write_wait,
 };
 use crate::nat::dial_back::{CHECK_BYTES, DIAL_BACK_BYTES};
 use crate::wire::body::{BodyReader, BodyWriter};
 use crate::wire::peer_record::{read_candidates, write_candidates};
-use crate::wire::{DecodeError, EncodeError, HEADER_BYTES, Scope};
+use crate::wire::{DecodeError, EncodeError, Scope, read_socket, write_socket};
 
-/// Enough for all requests except CANDIDATES.
-const SIZE_HINT: usize = 96;
-
-/// Bytes after the padding: the empty list of extensions.
-const BEHIND: usize = 1;
+/// Enough for all requests; the padded ones are the largest.
+const SIZE_HINT: usize = CHECK_BYTES;
 
 pub(super) const fn kind(request: &ReachRequest) -> u8 {
     match request {
@@ -35,49 +33,49 @@ pub(super) const fn kind(request: &ReachRequest) -> u8 {
     }
 }
 
-pub(super) fn encode(request: &ReachRequest) -> Result<Bytes, EncodeError> {
-    match request {
-        ReachRequest::Check { address, nonce } => padded(kind::CHECK, *address, *nonce, CHECK_BYTES),
-        ReachRequest::DialBack { address, nonce } => {
-            padded(kind::DIAL_BACK, *address, *nonce, DIAL_BACK_BYTES)
-        }
-        _ => {
-            let mut body = BodyWriter::new(kind(request), 0, SIZE_HINT);
-            write(&mut body, request)?;
-            body.finish()
-        }
+impl ReachRequest {
+    /// Encodes the request. CHECK and DIAL_BACK are padded to the size of the packets that they cause.
+    ///
+    /// # Errors
+    /// Not for fields within their limits; see [`EncodeError`].
+    pub fn encode(&self) -> Result<Bytes, EncodeError> {
+        let mut body = BodyWriter::new(kind(self), 0, SIZE_HINT);
+        write(&mut body, self)?;
+        body.finish()
+    }
+
+    /// Decodes a request. Candidates outside of the scope are dropped; the state machines in [`nat`](crate::nat)
+    /// check all other addresses.
+    ///
+    /// # Errors
+    /// If the frame is not a valid request; answer with [`ReachRefusal::of_error`](super::ReachRefusal::of_error).
+    pub fn decode(frame: &Bytes, scope: Scope) -> Result<Self, DecodeError> {
+        let (kind, mut body) = begin(frame)?;
+        let request = read(kind, &mut body, scope)?;
+        body.finish()?;
+        Ok(request)
     }
 }
 
-/// Encodes a request that has to be as large as the packets that it causes.
-fn padded(
-    kind: u8,
-    address: std::net::SocketAddr,
-    nonce: [u8; 16],
+/// Writes a request that has to be as large as the packets that it causes: `size` bytes.
+fn write_padded(
+    body: &mut BodyWriter,
+    address: SocketAddr,
+    nonce: &[u8; 16],
     size: usize,
-) -> Result<Bytes, EncodeError> {
-    let mut part = BodyWriter::part();
-    write_socket(&mut part, address)?;
-    part.value(&nonce)?;
-    let part = part.into_part();
-    // The length prefix of the padding is one byte.
-    let rest = size.saturating_sub(HEADER_BYTES + part.len() + 1 + BEHIND);
-    let mut body = BodyWriter::new(kind, 0, size);
-    write_socket(&mut body, address)?;
-    body.value(&nonce)?;
-    body.bytes(&vec![0; rest])?;
-    body.finish()
+) -> Result<(), EncodeError> {
+    write_socket(body, address)?;
+    body.value(nonce)?;
+    // The length of the padding and the empty list of extensions take one byte each.
+    let padding = size.saturating_sub(body.written() + 2);
+    body.bytes(&vec![0; padding])
 }
 
 fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeError> {
     match request {
-        ReachRequest::Hello
-        | ReachRequest::Reserve
-        | ReachRequest::Keep
-        | ReachRequest::Release
-        // Written with their padding.
-        | ReachRequest::Check { .. }
-        | ReachRequest::DialBack { .. } => Ok(()),
+        ReachRequest::Hello | ReachRequest::Reserve | ReachRequest::Keep | ReachRequest::Release => Ok(()),
+        ReachRequest::Check { address, nonce } => write_padded(body, *address, nonce, CHECK_BYTES),
+        ReachRequest::DialBack { address, nonce } => write_padded(body, *address, nonce, DIAL_BACK_BYTES),
         ReachRequest::Open { to } => body.value(&to.to_bytes()),
         ReachRequest::Incoming {
             session,
@@ -101,7 +99,7 @@ fn write(body: &mut BodyWriter, request: &ReachRequest) -> Result<(), EncodeErro
     }
 }
 
-pub(super) fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<ReachRequest, DecodeError> {
+fn read(kind: u8, body: &mut BodyReader<'_>, scope: Scope) -> Result<ReachRequest, DecodeError> {
     Ok(match kind {
         kind::HELLO => ReachRequest::Hello,
         kind::CHECK | kind::DIAL_BACK => {
