@@ -18,7 +18,7 @@
 //!         self.0.join(keypair.node_id(), SocketAddr::from(([10, 0, 0, 1], port)))
 //!     }
 //!
-//!     async fn nowhere(&self) -> SocketAddr {
+//!     async fn unused_address(&self) -> SocketAddr {
 //!         SocketAddr::from(([10, 0, 0, 2], 1))
 //!     }
 //! }

@@ -1,28 +1,43 @@
 //! Counters of UDP datagrams.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-
-use crate::mutex::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// Counters of all sockets of a transport, and the switch that silences them.
 #[derive(Debug, Default)]
 pub(crate) struct SocketCounters {
     silent: AtomicBool,
-    stats: Mutex<SocketStats>,
+    sent: AtomicU64,
+    sent_bytes: AtomicU64,
+    received: AtomicU64,
+    received_bytes: AtomicU64,
+    counts: [AtomicU64; Count::KINDS],
 }
 
-/// Selects a counter of [`SocketStats`].
+/// What happened to a datagram.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Count {
+    /// Dropped by a silenced transport.
     Swallowed,
+    /// The operating system reported an error.
     Error,
+    /// It could not be sent.
     Lost,
+    /// An expected hole-punching packet.
     Punch,
+    /// A reachability probe.
     Probe,
+    /// Relayed to this node.
     Relayed,
+    /// Forwarded for other nodes.
     Forwarded,
+    /// Neither QUIC nor expected.
     Stray,
+    /// Expected, but the queue was full.
     Overflow,
+}
+
+impl Count {
+    const KINDS: usize = 9;
 }
 
 impl SocketCounters {
@@ -39,35 +54,36 @@ impl SocketCounters {
     }
 
     pub(crate) fn add(&self, what: Count, datagrams: u64) {
-        let stats = &mut *self.stats.lock();
-        let counter = match what {
-            Count::Swallowed => &mut stats.swallowed,
-            Count::Error => &mut stats.errors,
-            Count::Lost => &mut stats.lost,
-            Count::Punch => &mut stats.punches,
-            Count::Probe => &mut stats.probes,
-            Count::Relayed => &mut stats.relayed,
-            Count::Forwarded => &mut stats.forwarded,
-            Count::Stray => &mut stats.strays,
-            Count::Overflow => &mut stats.overflowed,
-        };
-        *counter += datagrams;
+        self.counts[what as usize].fetch_add(datagrams, Relaxed);
     }
 
     pub(crate) fn sent(&self, datagrams: u64, bytes: usize) {
-        let mut stats = self.stats.lock();
-        stats.sent += datagrams;
-        stats.sent_bytes += bytes as u64;
+        self.sent.fetch_add(datagrams, Relaxed);
+        self.sent_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
     pub(crate) fn received(&self, datagrams: u64, bytes: usize) {
-        let mut stats = self.stats.lock();
-        stats.received += datagrams;
-        stats.received_bytes += bytes as u64;
+        self.received.fetch_add(datagrams, Relaxed);
+        self.received_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
     pub(crate) fn stats(&self) -> SocketStats {
-        *self.stats.lock()
+        let count = |what: Count| self.counts[what as usize].load(Relaxed);
+        SocketStats {
+            sent: self.sent.load(Relaxed),
+            sent_bytes: self.sent_bytes.load(Relaxed),
+            received: self.received.load(Relaxed),
+            received_bytes: self.received_bytes.load(Relaxed),
+            swallowed: count(Count::Swallowed),
+            errors: count(Count::Error),
+            lost: count(Count::Lost),
+            punches: count(Count::Punch),
+            probes: count(Count::Probe),
+            relayed: count(Count::Relayed),
+            forwarded: count(Count::Forwarded),
+            strays: count(Count::Stray),
+            overflowed: count(Count::Overflow),
+        }
     }
 }
 
