@@ -4,7 +4,7 @@ use kad_core::{
     Contact, Difference, Duration, FindValue, Key, MAX_CLOSER, NodeId, Request, Response, UnixTime, Verdict,
 };
 
-use crate::{Dice, NodeSet, SimAddress};
+use crate::{NodeSet, SimAddress, SimRng};
 
 /// The behaviour of a set of colluding nodes.
 ///
@@ -46,7 +46,7 @@ pub struct View<'a> {
     /// All nodes of all adversaries.
     pub colluders: &'a NodeSet,
     /// The random number generator.
-    pub dice: &'a mut Dice,
+    pub rng: &'a mut SimRng,
 }
 
 /// Never responds. Requesters see a dead node, but the simulation counts it as up.
@@ -151,7 +151,7 @@ impl Framing {
         // Half of the contacts are colluders, for requesters that reject the forged ones.
         closer.truncate(count / 2);
         for victim in victims.iter().cycle().take(count - closer.len()) {
-            limbs[3] = view.dice.roll();
+            limbs[3] = view.rng.next_u64();
             closer.push(Contact::new(NodeId::from_limbs(limbs), victim.address));
         }
     }

@@ -11,8 +11,8 @@ pub const SEED_VARIABLE: &str = "KAD_SIM_SEED";
 ///
 /// ```
 /// kad_sim::check(1..=3, |seed| {
-///     let mut dice = kad_sim::Dice::new(seed);
-///     assert!(dice.below(6) < 6);
+///     let mut rng = kad_sim::SimRng::new(seed);
+///     assert!(rng.below(6) < 6);
 /// });
 /// ```
 ///

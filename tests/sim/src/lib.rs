@@ -34,7 +34,7 @@
 //!         let _ = world.ask::<outcome::Stored<_>>(node, Command::put(record));
 //!     }
 //!     for node in 0..world.len() {
-//!         if world.dice().chance(death) {
+//!         if world.rng().chance(death) {
 //!             world.kill(node);
 //!         }
 //!     }
@@ -102,7 +102,7 @@ pub use self::check::{SEED_VARIABLE, check};
 pub use self::links::{Delay, Lines, Links, MIX};
 pub use self::node_set::NodeSet;
 pub use self::report::Report;
-pub use self::rng::Dice;
+pub use self::rng::SimRng;
 pub use self::scenario::Scenario;
 pub use self::sessions::{DurationModel, MAX_TRACE, Returns, SessionTrace, Sessions, TraceError};
 pub use self::summary::{Figure, Summary};

@@ -7,7 +7,7 @@ use kad_core::{Duration, Instant};
 use kad_net::line::{Line, UnknownLine};
 use rand_distr::Exp1;
 
-use crate::Dice;
+use crate::SimRng;
 
 /// The link parameters of a world.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -179,23 +179,23 @@ impl Position {
     /// A low-discrepancy sequence (multiples of the golden ratio) gives every network the same shares of clusters: half
     /// of all pairs share a cluster, and with random assignment the median of a network of a thousand would be anywhere
     /// between 50 and 85 ms.
-    pub(crate) fn random(number: usize, dice: &mut Dice) -> Self {
+    pub(crate) fn random(number: usize, rng: &mut SimRng) -> Self {
         const GOLDEN: f64 = 0.618_033_988_749_894_9;
-        let mut roll = (number as f64 * GOLDEN).fract();
+        let mut next_u64 = (number as f64 * GOLDEN).fract();
         let mut at = CLUSTERS[CLUSTERS.len() - 1];
         for cluster in CLUSTERS {
-            if roll < cluster.0 {
+            if next_u64 < cluster.0 {
                 at = cluster;
                 break;
             }
-            roll -= cluster.0;
+            next_u64 -= cluster.0;
         }
-        let mut normal = || -> f32 { dice.draw(&rand_distr::StandardNormal) };
+        let mut normal = || -> f32 { rng.sample(&rand_distr::StandardNormal) };
         let (x, y) = (
             at.1 + CLUSTER_DEVIATION * normal(),
             at.2 + CLUSTER_DEVIATION * normal(),
         );
-        let line: f32 = dice.draw(&Exp1);
+        let line: f32 = rng.sample(&Exp1);
         Self {
             x,
             y,
@@ -212,34 +212,34 @@ impl Position {
 
 impl Links {
     /// The one-way delay without jitter and loss.
-    pub(crate) fn one_way(&self, from: Position, to: Position, dice: &mut Dice) -> Duration {
+    pub(crate) fn one_way(&self, from: Position, to: Position, rng: &mut SimRng) -> Duration {
         match self.delay {
             Delay::Even { shortest, longest } => {
                 let width = longest.saturating_sub(shortest);
-                shortest + width.mul_f64(dice.share())
+                shortest + width.mul_f64(rng.share())
             }
             Delay::Internet { scale } => Duration::from_secs_f64(from.distance(to) * scale / 1000.0),
         }
     }
 
     /// How long a message takes, with jitter and retransmissions.
-    pub(crate) fn transit(&self, one_way: Duration, dice: &mut Dice) -> Duration {
+    pub(crate) fn transit(&self, one_way: Duration, rng: &mut SimRng) -> Duration {
         let mut transit = one_way;
         if self.jitter > 0.0 {
-            transit = transit.mul_f64(1.0 + self.jitter * (2.0 * dice.share() - 1.0));
+            transit = transit.mul_f64(1.0 + self.jitter * (2.0 * rng.share() - 1.0));
         }
-        while dice.chance(self.loss) {
+        while rng.chance(self.loss) {
             transit += 4 * one_way + ACK_DELAY;
         }
         transit
     }
 
     /// How long a handshake takes until the first request can be sent.
-    pub(crate) fn handshake(&self, one_way: Duration, dice: &mut Dice) -> Duration {
+    pub(crate) fn handshake(&self, one_way: Duration, rng: &mut SimRng) -> Duration {
         let mut took = 2 * one_way;
         // One flight in each direction.
         for _ in 0..2 {
-            while dice.chance(self.loss) {
+            while rng.chance(self.loss) {
                 took += HANDSHAKE_TIMEOUT;
             }
         }
@@ -290,17 +290,17 @@ mod tests {
 
     #[test]
     fn one_way_delays_have_the_quantiles_of_the_internet() {
-        let mut dice = Dice::new(1);
+        let mut rng = SimRng::new(1);
         let links = Links::default();
         // A small network has them as well, if not as closely.
         for (nodes, within) in [(20_000, 0.08), (1_000, 0.15), (1_000, 0.15), (200, 0.2)] {
             let positions: Vec<_> = (0..nodes)
-                .map(|number| Position::random(number, &mut dice))
+                .map(|number| Position::random(number, &mut rng))
                 .collect();
             let mut delays: Vec<_> = (0..200_000)
                 .map(|_| {
-                    let (from, to) = (positions[dice.below(nodes)], positions[dice.below(nodes)]);
-                    1000.0 * links.one_way(from, to, &mut dice).as_secs_f64()
+                    let (from, to) = (positions[rng.below(nodes)], positions[rng.below(nodes)]);
+                    1000.0 * links.one_way(from, to, &mut rng).as_secs_f64()
                 })
                 .collect();
             delays.sort_by(f64::total_cmp);

@@ -29,7 +29,7 @@ impl<T> Done<T> {
 
 /// A node looks up a random point.
 pub(crate) fn random_lookup(world: &mut World) -> (usize, Command<SimAddress>, ()) {
-    let (node, target) = (world.random_server(), world.dice().key());
+    let (node, target) = (world.random_server(), world.rng().key());
     (node, Command::FindNode { target }, ())
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn random_put(
     expiry: UnixTime,
     enough: usize,
 ) -> (usize, Command<SimAddress>, Slot) {
-    let value = world.dice().key().to_bytes();
+    let value = world.rng().key().to_bytes();
     let record = Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
     let slot = record.slot();
     let command = Command::Store {
@@ -68,7 +68,7 @@ pub(crate) fn publish(
         count,
         per_second,
         |world| {
-            let value = world.dice().key().to_bytes();
+            let value = world.rng().key().to_bytes();
             let record =
                 Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
             slots.push(record.slot());

@@ -10,7 +10,7 @@ use kad_core::{Duration, Instant};
 use kad_net::nat::model::Kind;
 pub use kad_net::nat::reachability::{Role, RoleChoice};
 
-use crate::Dice;
+use crate::SimRng;
 
 /// The NAT or firewall in front of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,22 +81,22 @@ impl Mix {
     }
 
     /// Draws the NAT or firewall of one node.
-    pub fn draw(&self, dice: &mut Dice) -> Front {
-        if !dice.chance(self.behind) {
+    pub fn sample(&self, rng: &mut SimRng) -> Front {
+        if !rng.chance(self.behind) {
             return Front::OPEN;
         }
-        let mut roll = dice.share();
+        let mut next_u64 = rng.share();
         let mut drawn = self.kinds[0].0;
         for (kind, share) in self.kinds {
             drawn = kind;
-            if roll < share {
+            if next_u64 < share {
                 break;
             }
-            roll -= share;
+            next_u64 -= share;
         }
         Front {
             kind: drawn,
-            forwarded: Self::may_forward(drawn) && dice.chance(self.forwarded),
+            forwarded: Self::may_forward(drawn) && rng.chance(self.forwarded),
         }
     }
 }
@@ -177,8 +177,8 @@ mod tests {
 
     #[test]
     fn the_mix_has_the_shares_that_it_says() {
-        let (mix, mut dice) = (Mix::default(), Dice::new(3));
-        let fronts: Vec<_> = (0..100_000).map(|_| mix.draw(&mut dice)).collect();
+        let (mix, mut rng) = (Mix::default(), SimRng::new(3));
+        let fronts: Vec<_> = (0..100_000).map(|_| mix.sample(&mut rng)).collect();
         let share = |of: &dyn Fn(&Front) -> bool| {
             fronts.iter().filter(|front| of(front)).count() as f64 / fronts.len() as f64
         };
@@ -198,9 +198,9 @@ mod tests {
 
     #[test]
     fn the_mix_lets_as_many_punches_succeed_as_were_measured() {
-        let (mix, mut dice) = (Mix::default(), Dice::new(5));
+        let (mix, mut rng) = (Mix::default(), SimRng::new(5));
         let hidden = |front: &Front| !front.admits_strangers() && front.kind != Kind::Block;
-        let fronts: Vec<_> = (0..40_000).map(|_| mix.draw(&mut dice)).filter(hidden).collect();
+        let fronts: Vec<_> = (0..40_000).map(|_| mix.sample(&mut rng)).filter(hidden).collect();
         let pairs = fronts.chunks_exact(2);
         let (all, met) = (
             pairs.len(),

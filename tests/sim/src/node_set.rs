@@ -94,18 +94,18 @@ impl FromIterator<Contact<SimAddress>> for NodeSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Dice, Site};
+    use crate::{SimRng, Site};
 
     #[test]
     fn the_closest_are_those_that_a_full_sort_gives() {
-        let mut dice = Dice::new(5);
+        let mut rng = SimRng::new(5);
         for nodes in [0, 1, 2, 19, 20, 21, 500] {
             let mut all: Vec<_> = (0..nodes)
-                .map(|n| Contact::new(dice.key().to_node_id(), SimAddress::new(n, Site::Private)))
+                .map(|n| Contact::new(rng.key().to_node_id(), SimAddress::new(n, Site::Private)))
                 .collect();
             // A Sybil cluster around one key.
             if nodes > 100 {
-                let sybil_nodes = dice.key().to_limbs();
+                let sybil_nodes = rng.key().to_limbs();
                 for (n, contact) in all.iter_mut().take(60).enumerate() {
                     contact.id = NodeId::from_limbs([sybil_nodes[0], sybil_nodes[1], n as u64, 1]);
                 }
@@ -114,7 +114,7 @@ mod tests {
             for round in 0..50 {
                 let target = match all.first() {
                     Some(first) if round % 2 == 0 => first.id.to_key(),
-                    _ => dice.key(),
+                    _ => rng.key(),
                 };
                 all.sort_by_key(|contact| contact.id.distance(target));
                 for n in [1, 3, 20] {

@@ -169,7 +169,7 @@ mod tests {
     use std::collections::BinaryHeap;
 
     use super::*;
-    use crate::Dice;
+    use crate::SimRng;
 
     #[test]
     fn events_come_in_the_order_of_time_and_then_of_arrival() {
@@ -195,12 +195,12 @@ mod tests {
     fn behaves_like_a_heap() {
         for seed in 0..40 {
             let (mut queue, mut heap) = (Queue::new(), BinaryHeap::new());
-            let (mut dice, mut now) = (Dice::new(seed), 0);
+            let (mut rng, mut now) = (SimRng::new(seed), 0);
             for number in 0..4000_u64 {
-                if dice.chance(0.55) {
+                if rng.chance(0.55) {
                     // From the same moment to years ahead, and often at times that were used before.
-                    let delay = dice.roll() >> (64 - dice.below(50)).min(63);
-                    let at = if dice.chance(0.3) {
+                    let delay = rng.next_u64() >> (64 - rng.below(50)).min(63);
+                    let at = if rng.chance(0.3) {
                         (now | 0xfff) + 1
                     } else {
                         now + delay
@@ -208,7 +208,7 @@ mod tests {
                     queue.push(Instant::from_micros(at), number);
                     heap.push(Reverse((at, number)));
                 } else {
-                    let until = now + (dice.roll() >> (64 - dice.below(50)).min(63));
+                    let until = now + (rng.next_u64() >> (64 - rng.below(50)).min(63));
                     let expected = heap.peek().filter(|Reverse((at, _))| *at <= until).copied();
                     match (queue.pop(Instant::from_micros(until)), expected) {
                         (Some((at, Due::Payload(got))), Some(Reverse(expected))) => {

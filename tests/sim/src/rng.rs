@@ -7,9 +7,9 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 /// A random number generator with a fixed algorithm. Each part of a world forks its own, so an extra random number in
 /// one part does not affect the others.
 #[derive(Debug, Clone)]
-pub struct Dice(Xoshiro256PlusPlus);
+pub struct SimRng(Xoshiro256PlusPlus);
 
-impl Dice {
+impl SimRng {
     /// Creates a generator from a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
@@ -19,11 +19,11 @@ impl Dice {
     /// Derives an independent generator.
     #[must_use]
     pub fn fork(&mut self) -> Self {
-        Self::new(self.roll())
+        Self::new(self.next_u64())
     }
 
     /// Returns 64 random bits.
-    pub fn roll(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0.random()
     }
 
@@ -44,11 +44,11 @@ impl Dice {
 
     /// A random key.
     pub fn key(&mut self) -> Key {
-        Key::from_limbs([self.roll(), self.roll(), self.roll(), self.roll()])
+        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
     }
 
     /// Samples a distribution.
-    pub fn draw<T>(&mut self, from: &impl rand_distr::Distribution<T>) -> T {
+    pub fn sample<T>(&mut self, from: &impl rand_distr::Distribution<T>) -> T {
         from.sample(&mut self.0)
     }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use kad_core::{Duration, Instant};
 use rand_distr::{Exp, Weibull};
 
-use crate::Dice;
+use crate::SimRng;
 
 /// The distributions of uptime and downtime.
 #[derive(Debug, Clone, PartialEq)]
@@ -77,14 +77,14 @@ impl Sessions {
 
 impl DurationModel {
     /// Draws a duration of at least 1 ms.
-    pub fn draw(&self, dice: &mut Dice) -> Duration {
+    pub fn sample(&self, rng: &mut SimRng) -> Duration {
         let seconds = match self {
             // An invalid distribution (a mean of zero) gives zero.
             Self::Exponential { mean } => {
-                Exp::new(1.0 / mean.as_secs_f64()).map_or(0.0, |exp| dice.draw(&exp))
+                Exp::new(1.0 / mean.as_secs_f64()).map_or(0.0, |exp| rng.sample(&exp))
             }
             Self::Weibull { shape, scale } => {
-                Weibull::new(scale.as_secs_f64(), *shape).map_or(0.0, |weibull| dice.draw(&weibull))
+                Weibull::new(scale.as_secs_f64(), *shape).map_or(0.0, |weibull| rng.sample(&weibull))
             }
             Self::Fixed(duration) => duration.as_secs_f64(),
         };
@@ -95,22 +95,22 @@ impl DurationModel {
 
     /// Draws the remainder of a session observed at a random moment. Sessions are weighted by length, and the moment is
     /// uniform within the session.
-    pub fn sample_residual(&self, dice: &mut Dice) -> Duration {
+    pub fn sample_residual(&self, rng: &mut SimRng) -> Duration {
         match self {
             // Memoryless: the remainder has the same distribution.
-            Self::Exponential { .. } => self.draw(dice),
-            Self::Fixed(duration) => duration.mul_f64(dice.share()),
+            Self::Exponential { .. } => self.sample(rng),
+            Self::Fixed(duration) => duration.mul_f64(rng.share()),
             Self::Weibull { .. } => {
                 // Of many sessions, the one that covers a point of their sum.
-                let durations: Vec<_> = (0..RESIDUAL_SAMPLES).map(|_| self.draw(dice)).collect();
-                let mut point = durations.iter().sum::<Duration>().mul_f64(dice.share());
+                let durations: Vec<_> = (0..RESIDUAL_SAMPLES).map(|_| self.sample(rng)).collect();
+                let mut point = durations.iter().sum::<Duration>().mul_f64(rng.share());
                 for duration in durations {
                     if point < duration {
                         return (duration - point).max(Duration::from_millis(1));
                     }
                     point -= duration;
                 }
-                self.draw(dice)
+                self.sample(rng)
             }
         }
     }
@@ -228,8 +228,8 @@ mod tests {
 
     #[test]
     fn half_of_the_sessions_of_ipfs_end_within_two_hours_and_four_fifths_within_eight() {
-        let (mut dice, up) = (Dice::new(3), Sessions::ipfs().up);
-        let durations: Vec<_> = (0..20_000).map(|_| up.draw(&mut dice).as_secs()).collect();
+        let (mut rng, up) = (SimRng::new(3), Sessions::ipfs().up);
+        let durations: Vec<_> = (0..20_000).map(|_| up.sample(&mut rng).as_secs()).collect();
         let within = |hours: u64| {
             durations
                 .iter()
@@ -243,13 +243,13 @@ mod tests {
 
     #[test]
     fn sessions_under_way_are_longer_than_sessions() {
-        let (mut dice, up) = (Dice::new(4), Sessions::ipfs().up);
+        let (mut rng, up) = (SimRng::new(4), Sessions::ipfs().up);
         let mean = |mut draw: Box<dyn FnMut() -> Duration>| {
             (0..4000).map(|_| draw().as_secs_f64()).sum::<f64>() / 4000.0
         };
-        let mut other = dice.fork();
-        let whole = mean(Box::new(move || up.draw(&mut other)));
-        let left = mean(Box::new(move || up.sample_residual(&mut dice)));
+        let mut other = rng.fork();
+        let whole = mean(Box::new(move || up.sample(&mut other)));
+        let left = mean(Box::new(move || up.sample_residual(&mut rng)));
         // For this shape, mean of the square over twice the mean is 2.07 times the mean; the sampling cuts the tail.
         assert!(left > 1.4 * whole, "{left} of {whole}");
     }

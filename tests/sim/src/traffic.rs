@@ -288,7 +288,7 @@ mod tests {
     use kad_net::wire::{Codec, Scope};
 
     use super::*;
-    use crate::{Dice, Site};
+    use crate::{SimRng, Site};
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn request_sizes_match_the_codec() {
         let ask = FindValue {
-            key: Dice::new(1).key(),
+            key: SimRng::new(1).key(),
             kind: Kind::Mutable,
             min_seq: 0,
             after: None,
@@ -413,10 +413,10 @@ mod tests {
 
     #[test]
     fn response_sizes_match_the_codec() {
-        let mut dice = Dice::new(2);
+        let mut rng = SimRng::new(2);
         let mut contacts = |n| -> Vec<_> {
             (0..n)
-                .map(|n| Contact::new(dice.key().to_node_id(), SimAddress::new(n, Site::Private)))
+                .map(|n| Contact::new(rng.key().to_node_id(), SimAddress::new(n, Site::Private)))
                 .collect()
         };
         let digest = Found::Digest {

@@ -33,12 +33,12 @@ use self::calls::{Call, CallId, Calls};
 pub use self::churn::Growth;
 pub use self::homes::Served;
 use self::homes::{Errand, Home, Talk, Word};
-use self::nodes::{Mind, Node};
+use self::nodes::{Handler, Node};
 use crate::adversary::{Act, Adversary, View};
 use crate::links::{Pool, Position};
 use crate::nat::Meeting;
 use crate::queue::{Due, Queue};
-use crate::{Dice, Links, NodeSet, Sessions, SimAddress, Site, Trace, Traffic};
+use crate::{Links, NodeSet, Sessions, SimAddress, SimRng, Site, Trace, Traffic};
 
 /// The wall-clock time at which a simulation starts.
 pub const START_TIME: UnixTime = UnixTime::from_secs(1_800_000_000);
@@ -58,7 +58,7 @@ pub struct World {
     adversaries: Vec<Box<dyn Adversary>>,
     serving: NodeSet,
     colluders: NodeSet,
-    queue: Queue<Arrival>,
+    queue: Queue<SimEvent>,
     calls: Calls,
     outbox: Outbox<SimAddress>,
     notifications: std::collections::VecDeque<Notification>,
@@ -78,8 +78,8 @@ pub struct World {
     sides: Vec<u8>,
     /// Bootstrap nodes, which a rejoining node uses besides its saved contacts.
     bootstrap_nodes: Vec<Contact<SimAddress>>,
-    dice: Dice,
-    wires: Dice,
+    rng: SimRng,
+    link_rng: SimRng,
     trace: Trace,
     traffic: Traffic,
     events: u64,
@@ -87,7 +87,7 @@ pub struct World {
 
 /// A queued event.
 #[derive(Debug)]
-enum Arrival {
+enum SimEvent {
     Request {
         call: CallId,
         from: Contact<SimAddress>,
@@ -193,7 +193,7 @@ impl World {
     /// A world without nodes.
     #[must_use]
     pub fn new(seed: u64, links: Links) -> Self {
-        let mut dice = Dice::new(seed);
+        let mut rng = SimRng::new(seed);
         let parameters = Parameters::default();
         Self {
             links,
@@ -219,8 +219,8 @@ impl World {
             talks: Vec::new(),
             sides: Vec::new(),
             bootstrap_nodes: Vec::new(),
-            wires: dice.fork(),
-            dice,
+            link_rng: rng.fork(),
+            rng,
             trace: Trace::new(seed),
             traffic: Traffic::default(),
             events: 0,
@@ -241,9 +241,9 @@ impl World {
             self.now = at;
             match due {
                 Due::Timer(node) => self.on_timer(node),
-                Due::Payload(arrival) => {
-                    self.events += u64::from(!matches!(arrival, Arrival::InTransit(_)));
-                    self.dispatch(arrival);
+                Due::Payload(event) => {
+                    self.events += u64::from(!matches!(event, SimEvent::InTransit(_)));
+                    self.dispatch(event);
                 }
             }
         }
@@ -262,7 +262,7 @@ impl World {
     pub fn command(&mut self, node: usize, command: Command<SimAddress>) -> QueryId {
         let query = QueryId(self.next_query);
         self.next_query += 1;
-        assert!(self.machine(node).is_some(), "node {node} takes no commands");
+        assert!(self.kademlia(node).is_some(), "node {node} takes no commands");
         self.start_query(node as u32, query, command);
         query
     }
@@ -294,7 +294,7 @@ impl World {
 
     /// Schedules a [`Notification::Wakeup`].
     pub fn wake(&mut self, after: Duration, token: u64) {
-        self.queue.push(self.now + after, Arrival::Wake { token });
+        self.queue.push(self.now + after, SimEvent::Wake { token });
     }
 
     /// The time, on both clocks.
@@ -314,8 +314,8 @@ impl World {
     }
 
     /// The experiment's random number generator, derived from the seed.
-    pub const fn dice(&mut self) -> &mut Dice {
-        &mut self.dice
+    pub const fn rng(&mut self) -> &mut SimRng {
+        &mut self.rng
     }
 
     /// The traffic so far.
@@ -336,10 +336,10 @@ impl World {
         self.trace
     }
 
-    fn dispatch(&mut self, arrival: Arrival) {
+    fn dispatch(&mut self, event: SimEvent) {
         self.trace.fold(self.now.as_micros());
-        match arrival {
-            Arrival::Request {
+        match event {
+            SimEvent::Request {
                 call,
                 from,
                 client_mode,
@@ -350,24 +350,24 @@ impl World {
                 self.trace.request(&request);
                 self.on_request(call, from, client_mode, to, request);
             }
-            Arrival::Response { call, response } => {
+            SimEvent::Response { call, response } => {
                 self.trace.response(&response);
                 self.on_response(call, response);
             }
-            Arrival::InTransit(message) => self.advance_in_transit(*message),
-            Arrival::Acknowledged { node, epoch, id } => {
+            SimEvent::InTransit(message) => self.advance_in_transit(*message),
+            SimEvent::Acknowledged { node, epoch, id } => {
                 if self.nodes[node as usize].epoch == epoch {
                     self.feed(node, Input::Progress { id, sent: true });
                 }
             }
-            Arrival::Failure { call, failure } => {
+            SimEvent::Failure { call, failure } => {
                 if let Some(call) = self.calls.close(call)
                     && self.nodes[call.by as usize].epoch == call.epoch
                 {
                     self.feed(call.by, Input::Failure { id: call.id, failure });
                 }
             }
-            Arrival::Stored {
+            SimEvent::Stored {
                 node,
                 epoch,
                 id,
@@ -377,23 +377,23 @@ impl World {
                     self.feed(node, Input::Store { id, reply });
                 }
             }
-            Arrival::Act { group } => self.on_act(group),
-            Arrival::Up { node } => self.on_up(node),
-            Arrival::Down { node, epoch } => {
+            SimEvent::Act { group } => self.on_act(group),
+            SimEvent::Up { node } => self.on_up(node),
+            SimEvent::Down { node, epoch } => {
                 if epoch == ANY_EPOCH || self.nodes[node as usize].epoch == epoch {
                     self.on_down(node);
                 }
             }
-            Arrival::Join { node, epoch } => {
+            SimEvent::Join { node, epoch } => {
                 if self.nodes[node as usize].epoch == epoch {
                     self.join(node as usize);
                 }
             }
-            Arrival::Wake { token } => {
+            SimEvent::Wake { token } => {
                 self.trace.fold(token);
                 self.notifications.push_back(Notification::Wakeup { token });
             }
-            Arrival::Word {
+            SimEvent::Word {
                 from,
                 source,
                 to,
@@ -403,9 +403,9 @@ impl World {
                 self.trace.fold(u64::from(to) << 8 ^ word.number());
                 self.on_word(from, source, to, port, word);
             }
-            Arrival::Home { node } => self.on_home(node),
-            Arrival::Tick { node, life } => self.on_tick(node, life),
-            Arrival::Errand { meeting, errand } => self.on_errand(meeting, errand),
+            SimEvent::Home { node } => self.on_home(node),
+            SimEvent::Tick { node, life } => self.on_tick(node, life),
+            SimEvent::Errand { meeting, errand } => self.on_errand(meeting, errand),
         }
     }
 
@@ -414,14 +414,14 @@ impl World {
         let mut view = View {
             unix: self.now().unix,
             colluders: &self.colluders,
-            dice: &mut self.dice,
+            rng: &mut self.rng,
         };
         let again = self.adversaries[group as usize].act(&mut view, &mut acts);
         for Act { from, to, request } in acts {
             let one_way = self.one_way(from.address, to.address);
             let call = Call {
-                by: NOBODY,
-                to: NOBODY,
+                by: NO_NODE,
+                to: NO_NODE,
                 epoch: 0,
                 id: RequestId(0),
                 sent: self.now,
@@ -435,7 +435,7 @@ impl World {
             self.traffic.request(&request);
             self.queue.push(
                 self.now + one_way,
-                Arrival::Request {
+                SimEvent::Request {
                     call,
                     from,
                     client_mode: false,
@@ -445,7 +445,7 @@ impl World {
             );
         }
         if let Some(after) = again {
-            self.queue.push(self.now + after, Arrival::Act { group });
+            self.queue.push(self.now + after, SimEvent::Act { group });
         }
     }
 }
@@ -454,7 +454,7 @@ impl World {
 const ANY_EPOCH: u32 = u32::MAX;
 
 /// Marks a requester that does not wait for the response.
-const NOBODY: u32 = u32::MAX;
+const NO_NODE: u32 = u32::MAX;
 
 impl std::fmt::Debug for World {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -35,7 +35,7 @@ fn servers(count: usize, seed: u64) -> World {
 fn add(world: &mut World, front: Front, choice: RoleChoice) -> usize {
     let mut config = Config::default();
     config.client_mode = true;
-    let id = world.dice().key().to_node_id();
+    let id = world.rng().key().to_node_id();
     let number = world.add(id, Site::Scattered, &Arc::new(config));
     world.settle(number, front, choice);
     number
@@ -149,7 +149,7 @@ fn a_server_whose_router_lets_nobody_in_any_more_finds_out_and_is_in_no_table() 
         assert_eq!(world.role(node), Role::Server);
         let id = world.contact(node).id;
         let known = |world: &World| {
-            let tables = (0..40).filter_map(|number| world.machine(number));
+            let tables = (0..40).filter_map(|number| world.kademlia(number));
             tables.filter(|machine| machine.table().get(id).is_some()).count()
         };
         assert!(known(&world) >= 10);

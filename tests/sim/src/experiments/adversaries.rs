@@ -18,7 +18,7 @@ use super::{Experiment, Setup, node_bytes};
 use crate::adversary::{Adversary, Framing, Lying, Silent};
 use crate::load::drive;
 use crate::report::{Chart, Curve, Report, Row, Samples, Target};
-use crate::{Dice, Growth, Links, NodeSet, Site, World};
+use crate::{Growth, Links, NodeSet, SimRng, Site, World};
 
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "adversaries",
@@ -214,7 +214,7 @@ fn corrupt(world: &mut World, share: f64, nodes: usize, behaviour: Behaviour) {
         .iter()
         .map(|contact| contact.address.number())
         .collect();
-    world.dice().shuffle(&mut honest);
+    world.rng().shuffle(&mut honest);
     honest.truncate(wanted.saturating_sub(world.colluders().len()));
     let mut rest = world.serving().clone();
     for &node in &honest {
@@ -343,11 +343,11 @@ fn model_lookup(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         y: "% of lookups".into(),
         ..Chart::default()
     };
-    let mut dice = world.dice().fork();
+    let mut rng = world.rng().fork();
     let keys: Vec<Key> = (0..setup.nodes)
         .map(|node| world.contact(node).id.to_key())
         .collect();
-    let mut perfect = Perfect::new(&keys, K, &mut dice);
+    let mut perfect = Perfect::new(&keys, K, &mut rng);
     let mut built = JoinedTables {
         world,
         scratch: ClosestScratch::default(),
@@ -357,11 +357,11 @@ fn model_lookup(setup: &Setup<'_>, world: &mut World, report: &mut Report) {
         let mut curves = [Vec::new(), Vec::new()];
         for (index, share) in SHARES.into_iter().enumerate() {
             let percent = 100.0 * share;
-            let arrived = success_rate(&mut built, &keys, paths_per_lookup, share, &mut dice);
+            let arrived = success_rate(&mut built, &keys, paths_per_lookup, share, &mut rng);
             curves[0].push((percent, arrived));
             curves[1].push((
                 percent,
-                success_rate(&mut perfect, &keys, paths_per_lookup, share, &mut dice),
+                success_rate(&mut perfect, &keys, paths_per_lookup, share, &mut rng),
             ));
             let row = Row::new(
                 format!("{paths_per_lookup} walkers, {percent:.0} %: targets reached"),
@@ -395,7 +395,7 @@ fn success_rate(
     keys: &[Key],
     paths_per_lookup: usize,
     share: f64,
-    dice: &mut Dice,
+    rng: &mut SimRng,
 ) -> f64 {
     let mut order: Vec<_> = (0..keys.len()).collect();
     let mut lost = vec![false; keys.len()];
@@ -404,15 +404,15 @@ fn success_rate(
     let mut arrived = 0;
     for model_lookup in 0..model_lookups {
         if model_lookup % (model_lookups / adversary_sets) == 0 {
-            dice.shuffle(&mut order);
+            rng.shuffle(&mut order);
             for (index, &node) in order.iter().enumerate() {
                 lost[node] = index < adversaries;
             }
         }
         let honest = &order[adversaries..];
-        let start = honest[dice.below(honest.len())];
+        let start = honest[rng.below(honest.len())];
         let goal = loop {
-            let goal = honest[dice.below(honest.len())];
+            let goal = honest[rng.below(honest.len())];
             if goal != start {
                 break goal;
             }
@@ -437,7 +437,7 @@ struct JoinedTables<'w> {
 
 impl Tables for JoinedTables<'_> {
     fn nearest(&mut self, node: usize, target: Key, most: usize) -> Vec<usize> {
-        let Some(machine) = self.world.machine(node) else {
+        let Some(machine) = self.world.kademlia(node) else {
             return Vec::new();
         };
         let nearest = machine.table().closest(target, most, &mut self.scratch);

@@ -153,7 +153,7 @@ impl Load {
         let mut next = next_lookup_time(world);
         while next < until {
             self.watch(world, next);
-            let (node, target) = (world.random_server(), world.dice().key());
+            let (node, target) = (world.random_server(), world.rng().key());
             let query = world.command(node, Command::FindNode { target });
             self.pending.insert(query, (node, target));
             next = next_lookup_time(world);
@@ -230,7 +230,7 @@ impl Load {
 /// The start of the next lookup in the network: a Poisson process.
 fn next_lookup_time(world: &mut World) -> Instant {
     let mean = LOOKUP_INTERVAL / world.serving().len().max(1) as f64;
-    let gap: f64 = world.dice().draw(&Exp1);
+    let gap: f64 = world.rng().sample(&Exp1);
     world.now().monotonic + Duration::from_secs_f64(gap * mean)
 }
 

@@ -198,13 +198,13 @@ fn false_alarms(world: &mut World, reads: usize) -> f64 {
     let alarms = |world: &World| -> u64 {
         let honest = world.serving().iter().map(|contact| contact.address.number());
         honest
-            .filter_map(|node| world.machine(node))
+            .filter_map(|node| world.kademlia(node))
             .map(|machine| machine.stats().sybil_defences)
             .sum()
     };
     let before = alarms(world);
     let begin = |world: &mut World| {
-        let key = world.dice().key();
+        let key = world.rng().key();
         let (kind, read) = (Kind::Immutable, Read::First);
         (
             distant_node(world, key, Defence::Default),
@@ -249,7 +249,7 @@ fn attack(world: &mut World, plan: Plan, sybils: usize, behaviour: Behaviour, de
 
 fn value(world: &mut World, replicas: ReplicaClass) -> Record {
     let now = world.now().unix;
-    let bytes = world.dice().key().to_bytes();
+    let bytes = world.rng().key().to_bytes();
     let (content, expiry) = (Content::Plain(replicas), now + Duration::from_secs(86_400));
     Record::with_content(content, &bytes, expiry, world.rules(), now).expect("a small value")
 }
@@ -262,7 +262,7 @@ fn start_sybils(world: &mut World, key: Key, sybils: usize, behaviour: Behaviour
     };
     let nearest = nearest.id.distance(key);
     let members: Vec<_> = (0..sybils)
-        .map(|_| (sybil_id(key, nearest, world.dice()), Site::Scattered))
+        .map(|_| (sybil_id(key, nearest, world.rng()), Site::Scattered))
         .collect();
     let first = world.len() as u32;
     let sybil_nodes = members

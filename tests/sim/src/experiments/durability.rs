@@ -112,7 +112,7 @@ fn simulate(setup: &Setup<'_>, report: &mut Report, keys: usize, hours: u64, rep
     let mut slots = Vec::new();
     for _ in 0..keys {
         let mut value = vec![0; 1024];
-        value[..32].copy_from_slice(&world.dice().key().to_bytes());
+        value[..32].copy_from_slice(&world.rng().key().to_bytes());
         let record =
             Record::immutable(&value, expiry, world.rules(), world.now().unix).expect("a small value");
         slots.push(record.slot());

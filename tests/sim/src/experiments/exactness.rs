@@ -119,7 +119,7 @@ struct Sample {
 impl Sample {
     fn look_up(&mut self, world: &mut World, count: usize, k: usize) {
         let begin = |world: &mut World| {
-            let (node, target) = (world.random_server(), world.dice().key());
+            let (node, target) = (world.random_server(), world.rng().key());
             (node, Command::FindNode { target }, target)
         };
         drive(world, count, 100.0, begin, |world, done| {
@@ -153,9 +153,9 @@ impl Sample {
             .iter()
             .map(|contact| contact.address.number())
             .collect();
-        world.dice().shuffle(&mut nodes);
+        world.rng().shuffle(&mut nodes);
         for &node in nodes.iter().take(TABLES) {
-            let Some(table) = world.machine(node).map(kad_core::Kademlia::table) else {
+            let Some(table) = world.kademlia(node).map(kad_core::Kademlia::table) else {
                 continue;
             };
             let me = world.contact(node);
@@ -336,8 +336,8 @@ mod tests {
 
     #[test]
     fn the_population_of_a_bucket_is_those_that_share_as_many_bits() {
-        let mut dice = crate::Dice::new(9);
-        let mut ids: Vec<u64> = (0..1000).map(|_| dice.roll()).collect();
+        let mut rng = crate::SimRng::new(9);
+        let mut ids: Vec<u64> = (0..1000).map(|_| rng.next_u64()).collect();
         ids.sort_unstable();
         for &id in ids.iter().step_by(97) {
             for bucket in 0..20 {

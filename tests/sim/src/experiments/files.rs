@@ -132,7 +132,7 @@ fn run(setup: &Setup<'_>) -> Report {
 fn publish(world: &mut World, class: ReplicaClass, count: usize) -> Vec<Slot> {
     let expiry = world.now().unix + Duration::from_secs(86_400);
     let store = |_| {
-        let value = world.dice().key().to_bytes();
+        let value = world.rng().key().to_bytes();
         let content = Content::Plain(class);
         let now = world.now().unix;
         let record =

@@ -172,7 +172,7 @@ fn join(setup: &Setup<'_>, nodes: usize, config: Config) -> World {
 fn greedy(world: &mut World, routes: usize) -> Samples {
     let (mut hops, mut scratch) = (Samples::default(), ClosestScratch::default());
     for _ in 0..routes {
-        let (from, target) = (world.random_server(), world.dice().key());
+        let (from, target) = (world.random_server(), world.rng().key());
         hops.push(route(world, from, target, &mut scratch) as f64);
     }
     hops
@@ -181,7 +181,7 @@ fn greedy(world: &mut World, routes: usize) -> Samples {
 /// Hops of a greedy route, which ends at a node that has no nearer contact.
 fn route(world: &World, from: usize, target: Key, scratch: &mut ClosestScratch) -> usize {
     let (mut at, mut hops) = (from, 0);
-    while let Some(machine) = world.machine(at) {
+    while let Some(machine) = world.kademlia(at) {
         let nearest = machine.table().closest(target, 1, scratch).next();
         let next = nearest.map(|entry| *entry.contact).filter(|next| {
             let here = world.contact(at).id;
@@ -224,7 +224,7 @@ fn wide(setup: &Setup<'_>, report: &mut Report) {
                 (
                     world.random_server(),
                     Command::FindNode {
-                        target: world.dice().key(),
+                        target: world.rng().key(),
                     },
                     (),
                 )
@@ -232,7 +232,7 @@ fn wide(setup: &Setup<'_>, report: &mut Report) {
             |_, done| requests.push(f64::from(done.query_stats.requests)),
         );
         let contacts = (0..nodes)
-            .filter_map(|node| world.machine(node))
+            .filter_map(|node| world.kademlia(node))
             .map(|machine| machine.table().len());
         let contacts = contacts.sum::<usize>() as f64 / nodes as f64;
         let named = |what: &str| format!("wide buckets, {name}: {what}");

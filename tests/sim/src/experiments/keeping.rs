@@ -51,7 +51,7 @@ fn run(setup: &Setup<'_>) -> Report {
     world.run_for(Duration::from_secs(300));
     // Nodes added after this call stay up.
     world.churn(Sessions::ipfs());
-    let id = world.dice().key().to_node_id();
+    let id = world.rng().key().to_node_id();
     let publisher = world.add(id, Site::Private, &config);
     world.join(publisher);
     world.run_for(Duration::from_secs(300));
@@ -102,7 +102,7 @@ fn run(setup: &Setup<'_>) -> Report {
 /// Publishes a pinned chunk, as `kad_node::file` stores it.
 fn publish(world: &mut World, publisher: usize) -> Slot {
     let mut value = vec![0; CHUNK];
-    value[..32].copy_from_slice(&world.dice().key().to_bytes());
+    value[..32].copy_from_slice(&world.rng().key().to_bytes());
     let now = world.now().unix;
     let content = Content::Plain(ReplicaClass::Quarter);
     let record = Record::with_content(content, &value, now + DAY, world.rules(), now).expect("a chunk");

@@ -158,9 +158,9 @@ fn join(
         let is_bootstrap_node = added < configured_servers;
         let (front, choice) = match is_bootstrap_node {
             true => (Front::OPEN, RoleChoice::Server),
-            false => (mix.draw(world.dice()), RoleChoice::Auto),
+            false => (mix.sample(world.rng()), RoleChoice::Auto),
         };
-        let id = world.dice().key().to_node_id();
+        let id = world.rng().key().to_node_id();
         let number = world.add(id, Site::Scattered, config);
         world.settle(number, front, choice);
         if is_bootstrap_node {
@@ -193,7 +193,7 @@ fn at_scale(world: &World, row: Row, target: Target) -> Row {
 fn random_client(world: &mut World) -> usize {
     loop {
         let nodes = world.len();
-        let number = world.dice().below(nodes);
+        let number = world.rng().below(nodes);
         if world.role(number) == Role::Client && world.front(number).kind != Kind::Block {
             return number;
         }
@@ -207,7 +207,7 @@ fn lookups(nodes: usize) -> usize {
 fn look_up(setup: &Setup<'_>, world: &mut World, report: &mut Report, k: usize) {
     let (mut exact, mut requests) = (Samples::default(), Samples::default());
     let begin = |world: &mut World| {
-        let (node, target) = (random_client(world), world.dice().key());
+        let (node, target) = (random_client(world), world.rng().key());
         (node, Command::FindNode { target }, target)
     };
     drive(world, lookups(setup.nodes), PER_SECOND, begin, |world, done| {

@@ -55,7 +55,7 @@ fn run(setup: &Setup<'_>) -> Report {
     let simulated = Duration::from_micros(world.now().monotonic.as_micros());
     let (events, traffic) = (world.events(), world.traffic());
     let contacts = (0..nodes)
-        .filter_map(|node| world.machine(node))
+        .filter_map(|node| world.kademlia(node))
         .map(|machine| machine.table().len());
     let contacts = contacts.sum::<usize>() as f64 / nodes as f64;
 
@@ -65,7 +65,7 @@ fn run(setup: &Setup<'_>) -> Report {
         (nodes / 2).clamp(50, 1_000),
         50.0,
         |world| {
-            let (node, target) = (world.random_server(), world.dice().key());
+            let (node, target) = (world.random_server(), world.rng().key());
             let truth = world.closest_to_others(node, target, k);
             (node, Command::FindNode { target }, truth)
         },

@@ -199,7 +199,7 @@ fn look_up(world: &mut World, count: usize) -> Round {
         count,
         PER_SECOND,
         |world| {
-            let (node, target) = (world.random_server(), world.dice().key());
+            let (node, target) = (world.random_server(), world.rng().key());
             let truth = world.closest_to_others(node, target, 20);
             (node, Command::FindNode { target }, truth)
         },

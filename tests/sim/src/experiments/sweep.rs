@@ -109,7 +109,7 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
             setup.progress.done(n as u64);
         },
     );
-    let id = world.dice().key().to_node_id();
+    let id = world.rng().key().to_node_id();
     let owner = world.add(id, Site::Private, &Arc::new(owner));
     world.join(owner);
     world.run_for(Duration::from_secs(300));
@@ -155,7 +155,7 @@ fn cycle(setup: &Setup<'_>, report: &mut Report, keys: usize) -> Cycle {
 
 fn stats(world: &World, node: usize) -> Stats {
     world
-        .machine(node)
+        .kademlia(node)
         .map(kad_core::Kademlia::stats)
         .unwrap_or_default()
 }

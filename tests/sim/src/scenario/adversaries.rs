@@ -12,10 +12,10 @@ const SYBIL_PAUSE: Duration = Duration::from_millis(100);
 /// Turns existing nodes and newly joined Sybils into adversaries.
 pub(super) fn corrupt(world: &mut World, scenario: &Scenario, first_value: Option<Key>) {
     let honest: Vec<usize> = (0..world.len())
-        .filter(|&node| world.machine(node).is_some())
+        .filter(|&node| world.kademlia(node).is_some())
         .collect();
     let mut shuffled = honest.clone();
-    world.dice().shuffle(&mut shuffled);
+    world.rng().shuffle(&mut shuffled);
     let mut groups: Vec<(&Group, Vec<usize>)> = Vec::new();
     for group in &scenario.adversaries {
         let members = match group.members {
@@ -65,7 +65,7 @@ fn sybils(
             // The first bit that the nearest honest node does not share with the key, and those before it, are the
             // key's.
             (Some(key), Some(shared)) => id_with_prefix(world, key, shared + 1),
-            _ => world.dice().key().to_node_id(),
+            _ => world.rng().key().to_node_id(),
         };
         let site = match sites {
             0 => scenario.site,
@@ -81,7 +81,7 @@ fn sybils(
 
 /// A random id that shares at least `shared` leading bits with a key.
 fn id_with_prefix(world: &mut World, key: Key, shared: u32) -> NodeId {
-    let (mut limbs, random) = (key.to_limbs(), world.dice().key().to_limbs());
+    let (mut limbs, random) = (key.to_limbs(), world.rng().key().to_limbs());
     for (index, (limb, random)) in limbs.iter_mut().zip(random).enumerate() {
         let kept = shared.saturating_sub(64 * index as u32).min(64);
         let free = u64::MAX.checked_shr(kept).unwrap_or(0);
@@ -98,7 +98,7 @@ fn adversary(world: &mut World, group: &Group, members: &[usize], honest: &[usiz
         }),
         Kind::Flooding => {
             let mut victims = honest.to_vec();
-            world.dice().shuffle(&mut victims);
+            world.rng().shuffle(&mut victims);
             victims.truncate(group.victims);
             let contacts = |numbers: &[usize]| numbers.iter().map(|&number| world.contact(number)).collect();
             Box::new(Flooding::new(contacts(&victims), contacts(members), group.rate))
@@ -120,7 +120,7 @@ mod tests {
                     \"first-value\"\n[load]\nvalues = 1\ngets = 0.01\nduration = \"2m\"\n";
         let scenario = Scenario::parse(Path::new("x.toml"), text).expect("it is a scenario");
         let mut world = World::new(1, scenario.links);
-        let key = world.dice().key();
+        let key = world.rng().key();
         world.grow(
             100,
             Site::Private,
@@ -138,7 +138,7 @@ mod tests {
         );
         // They joined normally, so they are in routing tables.
         let known = |node: usize| {
-            let table = world.machine(node).expect("nobody goes").table();
+            let table = world.kademlia(node).expect("nobody goes").table();
             table
                 .contacts()
                 .filter(|entry| world.colluders().contains(entry.contact.id))
@@ -151,7 +151,7 @@ mod tests {
     fn generated_ids_share_the_requested_prefix() {
         let mut world = World::new(7, Links::quick());
         for shared in [0, 1, 13, 63, 64, 65, 128, 255] {
-            let key = world.dice().key();
+            let key = world.rng().key();
             let ids: Vec<_> = (0..200)
                 .map(|_| id_with_prefix(&mut world, key, shared))
                 .collect();

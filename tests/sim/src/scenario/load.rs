@@ -156,7 +156,7 @@ impl Driver {
     }
 
     pub(super) fn lookup(&mut self, world: &mut World) {
-        let target = world.dice().key();
+        let target = world.rng().key();
         self.ask(world, QueryKind::Lookup(target), Command::FindNode { target });
     }
 
@@ -184,7 +184,7 @@ impl Driver {
         if first == self.stored.len() {
             return;
         }
-        let (key, _) = self.stored[first + world.dice().below(self.stored.len() - first)];
+        let (key, _) = self.stored[first + world.rng().below(self.stored.len() - first)];
         let find = Command::FindValue {
             key,
             kind: Kind::Immutable,
@@ -325,7 +325,7 @@ impl Driver {
 
 /// Generates a new value.
 fn value(world: &mut World, bytes: usize) -> Vec<u8> {
-    let mut value = world.dice().roll().to_be_bytes().to_vec();
+    let mut value = world.rng().next_u64().to_be_bytes().to_vec();
     value.resize(bytes, 0);
     value
 }

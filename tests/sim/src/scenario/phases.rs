@@ -106,9 +106,9 @@ fn store_values(world: &mut World, driver: &mut Driver, progress: &dyn Progress)
 /// Crashes a share of the nodes.
 fn crash(world: &mut World, share: f64) {
     let mut honest: Vec<usize> = (0..world.len())
-        .filter(|&node| world.machine(node).is_some())
+        .filter(|&node| world.kademlia(node).is_some())
         .collect();
-    world.dice().shuffle(&mut honest);
+    world.rng().shuffle(&mut honest);
     let dead = (share * honest.len() as f64).round() as usize;
     honest.iter().take(dead).for_each(|&node| world.kill(node));
 }
@@ -221,7 +221,7 @@ fn on(
         Some(Wake::Cut) => {
             if let Some(Partition { share, lasts, .. }) = scenario.partition {
                 let sides: Vec<u8> = (0..world.len())
-                    .map(|_| world.dice().chance(share).into())
+                    .map(|_| world.rng().chance(share).into())
                     .collect();
                 world.partition(|node| sides[node]);
                 world.wake(lasts, Wake::Heal as u64);
@@ -241,7 +241,7 @@ fn schedule(world: &mut World, scenario: &Scenario, wake: Wake, nodes: usize) {
         Wake::Cut | Wake::Heal | Wake::Step => return,
     } * nodes as f64;
     if rate > 0.0 {
-        let wait: f64 = world.dice().draw(&rand_distr::Exp1);
+        let wait: f64 = world.rng().sample(&rand_distr::Exp1);
         world.wake(Duration::from_secs_f64(wait / rate), wake as u64);
     }
 }

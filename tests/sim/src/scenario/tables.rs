@@ -26,14 +26,14 @@ pub(super) fn report(world: &World, k: usize, report: &mut Report) {
     let (mut slots, mut filled) = (0usize, 0usize);
     let mut buckets: Vec<Bucket> = Vec::new();
     let honest: Vec<usize> = (0..world.len())
-        .filter(|&node| world.machine(node).is_some())
+        .filter(|&node| world.kademlia(node).is_some())
         .collect();
     let every = honest.len().div_ceil(SAMPLED_TABLES).max(1);
     for &node in honest.iter().step_by(every) {
-        let Some(machine) = world.machine(node) else {
+        let Some(kademlia) = world.kademlia(node) else {
             continue;
         };
-        let (table, me) = (machine.table(), world.contact(node).id);
+        let (table, me) = (kademlia.table(), world.contact(node).id);
         tables += 1;
         let mut truth = world.serving().closest(me.to_key(), k + 1);
         truth.retain(|contact| contact.id != me);

@@ -3,7 +3,7 @@
 use kad_core::{Duration, Instant, Request};
 use kad_net::line::{FIRST_FLIGHT, HANDSHAKE_BYTES, Line, Queues};
 
-use super::{Arrival, World};
+use super::{SimEvent, World};
 use crate::traffic::request_bytes;
 
 /// The line of one node.
@@ -37,7 +37,7 @@ pub(super) struct InTransit {
     /// When it was put into the queue of the sender's uplink, and when its last byte has left.
     sent: Option<(Instant, Instant)>,
     /// The event of its delivery.
-    arrival: Arrival,
+    event: SimEvent,
 }
 
 impl World {
@@ -48,10 +48,10 @@ impl World {
         (from, to): (u32, u32),
         transit: Duration,
         bytes: usize,
-        arrival: Arrival,
+        event: SimEvent,
     ) {
         if self.access.is_empty() {
-            self.queue.push(at + transit, arrival);
+            self.queue.push(at + transit, event);
             return;
         }
         let message = InTransit {
@@ -60,10 +60,10 @@ impl World {
             transit,
             bytes,
             sent: None,
-            arrival,
+            event,
         };
         if at > self.now {
-            self.queue.push(at, Arrival::InTransit(Box::new(message)));
+            self.queue.push(at, SimEvent::InTransit(Box::new(message)));
         } else {
             self.advance_in_transit(message);
         }
@@ -76,17 +76,17 @@ impl World {
         let Some((queued, left)) = message.sent else {
             let left = self.access[from].queues.send(self.now, message.bytes);
             self.access[from].uploaded += message.bytes as u64;
-            let (down, wires) = (self.access[to].queues.line(), &mut self.wires);
-            let transit = up.transit(down, message.transit, message.bytes, || wires.share());
+            let (down, link_rng) = (self.access[to].queues.line(), &mut self.link_rng);
+            let transit = up.transit(down, message.transit, message.bytes, || link_rng.share());
             message.sent = Some((self.now, left));
             self.queue
-                .push(left + transit, Arrival::InTransit(Box::new(message)));
+                .push(left + transit, SimEvent::InTransit(Box::new(message)));
             return;
         };
         if (queued..left).contains(&self.access[from].down) {
-            if let Arrival::Request { call, .. }
-            | Arrival::Response { call, .. }
-            | Arrival::Failure { call, .. } = message.arrival
+            if let SimEvent::Request { call, .. }
+            | SimEvent::Response { call, .. }
+            | SimEvent::Failure { call, .. } = message.event
             {
                 self.calls.close(call);
             }
@@ -94,16 +94,16 @@ impl World {
         }
         let queues = &mut self.access[to].queues;
         let received = queues.receive(self.now, message.bytes, up.up);
-        if let Arrival::Request { call, .. } = message.arrival
+        if let SimEvent::Request { call, .. } = message.event
             && message.bytes > FIRST_FLIGHT
             && let Some(call) = self.calls.get(call)
         {
             let back = message.transit + self.lines_between(message.from, message.to);
             let (node, epoch, id) = (call.by, call.epoch, call.id);
             self.queue
-                .push(received + back, Arrival::Acknowledged { node, epoch, id });
+                .push(received + back, SimEvent::Acknowledged { node, epoch, id });
         }
-        self.queue.push(received, message.arrival);
+        self.queue.push(received, message.event);
     }
 
     /// Bytes that a node has sent over its access line; 0 where there are no lines.

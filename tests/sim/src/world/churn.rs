@@ -48,7 +48,7 @@ impl World {
         mut progress: impl FnMut(usize),
     ) {
         for added in 0..nodes {
-            let id = self.dice.key().to_node_id();
+            let id = self.rng.key().to_node_id();
             let number = self.add(id, site, config);
             if self.bootstrap_nodes.is_empty() {
                 self.bootstrap_nodes.push(self.contact(number));
@@ -75,7 +75,7 @@ impl World {
         let mut others: Vec<_> = others.copied().collect();
         if others.len() > BOOTSTRAP_NODES {
             // Each node uses only a few of many bootstrap nodes.
-            self.dice.shuffle(&mut others);
+            self.rng.shuffle(&mut others);
             others.truncate(BOOTSTRAP_NODES);
         }
         contacts.extend(others);
@@ -97,7 +97,7 @@ impl World {
     /// reachability.
     pub fn join_after(&mut self, number: usize, asked: usize, duration: Duration) {
         let mut bootstrap_nodes = self.bootstrap_nodes.clone();
-        self.dice.shuffle(&mut bootstrap_nodes);
+        self.rng.shuffle(&mut bootstrap_nodes);
         bootstrap_nodes.retain(|bootstrap_node| bootstrap_node.id != self.nodes[number].id);
         for contact in bootstrap_nodes.into_iter().take(asked) {
             self.dial(number as u32, contact.address.number() as u32);
@@ -105,25 +105,25 @@ impl World {
         let epoch = self.nodes[number].epoch;
         let node = number as u32;
         self.queue
-            .push(self.now + duration, Arrival::Join { node, epoch });
+            .push(self.now + duration, SimEvent::Join { node, epoch });
     }
 
     /// Schedules another join for a node without contacts.
     pub(super) fn rejoin(&mut self, number: u32) {
         let epoch = self.nodes[number as usize].epoch;
         self.queue
-            .push(self.now + RETRY_DELAY, Arrival::Join { node: number, epoch });
+            .push(self.now + RETRY_DELAY, SimEvent::Join { node: number, epoch });
     }
 
     /// Starts churn, with each running node partway through a session. The bootstrap nodes are a few running nodes,
     /// replaced as they go down.
     pub fn churn(&mut self, sessions: Sessions) {
         for number in 0..self.nodes.len() as u32 {
-            if self.nodes[number as usize].machine().is_some() {
-                let left = sessions.up.sample_residual(&mut self.dice);
+            if self.nodes[number as usize].kademlia().is_some() {
+                let left = sessions.up.sample_residual(&mut self.rng);
                 let epoch = self.nodes[number as usize].epoch;
                 self.queue
-                    .push(self.now + left, Arrival::Down { node: number, epoch });
+                    .push(self.now + left, SimEvent::Down { node: number, epoch });
             }
         }
         self.sessions = Some(sessions);
@@ -133,17 +133,17 @@ impl World {
     /// ones keep their ids.
     pub fn replay_trace(&mut self, trace: &SessionTrace, site: Site, config: &Arc<Config>) {
         while self.nodes.len() < trace.nodes() {
-            let id = self.dice.key().to_node_id();
+            let id = self.rng.key().to_node_id();
             self.add_down(id, site, config);
         }
         for &(node, up, down) in &trace.sessions {
             let after = |at: Instant| self.now + at.since(Instant::ZERO);
             let (up, down) = (after(up), after(down));
-            self.queue.push(up, Arrival::Up { node });
+            self.queue.push(up, SimEvent::Up { node });
             // Stops the node in whichever epoch it is by then.
             self.queue.push(
                 down,
-                Arrival::Down {
+                SimEvent::Down {
                     node,
                     epoch: ANY_EPOCH,
                 },
@@ -158,14 +158,14 @@ impl World {
 
     /// Restarts a stopped node, which then joins.
     pub fn revive(&mut self, number: usize) {
-        if matches!(self.nodes[number].mind, Mind::Down) {
+        if matches!(self.nodes[number].handler, Handler::Down) {
             self.start(number as u32);
             self.join(number);
         }
     }
 
     pub(super) fn on_up(&mut self, node: u32) {
-        if !matches!(self.nodes[node as usize].mind, Mind::Down) {
+        if !matches!(self.nodes[node as usize].handler, Handler::Down) {
             return;
         }
         self.trace.fold(u64::from(node));
@@ -174,7 +174,7 @@ impl World {
             ..
         }) = self.sessions
         {
-            let id = self.dice.key().to_node_id();
+            let id = self.rng.key().to_node_id();
             let stranger = &mut self.nodes[node as usize];
             stranger.id = id;
             stranger.saved_contacts.clear();
@@ -184,9 +184,9 @@ impl World {
         self.replace_bootstrap_nodes();
         self.join(node as usize);
         if let Some(sessions) = &self.sessions {
-            let (duration, epoch) = (sessions.up.draw(&mut self.dice), self.nodes[node as usize].epoch);
+            let (duration, epoch) = (sessions.up.sample(&mut self.rng), self.nodes[node as usize].epoch);
             self.queue
-                .push(self.now + duration, Arrival::Down { node, epoch });
+                .push(self.now + duration, SimEvent::Down { node, epoch });
         }
         self.notifications
             .push_back(Notification::Up { node: node as usize });
@@ -196,8 +196,8 @@ impl World {
         self.trace.fold(!u64::from(node));
         self.stop(node);
         if let Some(sessions) = &self.sessions {
-            let duration = sessions.down.draw(&mut self.dice);
-            self.queue.push(self.now + duration, Arrival::Up { node });
+            let duration = sessions.down.sample(&mut self.rng);
+            self.queue.push(self.now + duration, SimEvent::Up { node });
         }
         self.notifications
             .push_back(Notification::Down { node: node as usize });
@@ -205,8 +205,10 @@ impl World {
 
     fn stop(&mut self, number: u32) {
         let node = &mut self.nodes[number as usize];
-        let Mind::Honest(machine) = &node.mind else { return };
-        let mut known: Vec<_> = machine
+        let Handler::Honest(kademlia) = &node.handler else {
+            return;
+        };
+        let mut known: Vec<_> = kademlia
             .table()
             .contacts()
             .filter(|entry| entry.failures == 0)
@@ -219,7 +221,7 @@ impl World {
             .map(|entry| *entry.contact)
             .collect();
         node.saved_contacts = known;
-        node.mind = Mind::Down;
+        node.handler = Handler::Down;
         node.epoch += 1;
         node.timer = Instant::MAX;
         self.serving.remove(node.id);

@@ -3,8 +3,8 @@
 use kad_core::{Contact, Duration, Failure, Input, ReplyId, Request, RequestId, Response};
 
 use super::calls::{Call, CallId};
-use super::nodes::Mind;
-use super::{Arrival, NOBODY, World};
+use super::nodes::Handler;
+use super::{NO_NODE, SimEvent, World};
 use crate::SimAddress;
 use crate::adversary::View;
 use crate::traffic::{request_bytes, response_bytes};
@@ -35,15 +35,15 @@ impl World {
             return;
         }
         let node = &mut self.nodes[number];
-        match &node.mind {
+        match &node.handler {
             // The node is down, so the request times out.
-            Mind::Down => drop(self.calls.close(call)),
-            Mind::Honest(_) | Mind::Adversary(_) if node.id != to.id => {
+            Handler::Down => drop(self.calls.close(call)),
+            Handler::Honest(_) | Handler::Adversary(_) if node.id != to.id => {
                 self.fail(call, to.address, Failure::WrongIdentity);
             }
-            Mind::Honest(_) => {
+            Handler::Honest(_) => {
                 node.served = node.served.saturating_add(1);
-                self.meet(number as u32, from.address.number() as u32);
+                self.record_connection(number as u32, from.address.number() as u32);
                 let reply_to = ReplyId(call.to_u64());
                 self.feed(
                     number as u32,
@@ -56,12 +56,12 @@ impl World {
                     },
                 );
             }
-            &Mind::Adversary(group) => {
-                self.meet(number as u32, from.address.number() as u32);
+            &Handler::Adversary(group) => {
+                self.record_connection(number as u32, from.address.number() as u32);
                 let mut view = View {
                     unix: now.unix,
                     colluders: &self.colluders,
-                    dice: &mut self.dice,
+                    rng: &mut self.rng,
                 };
                 let answer = self.adversaries[group as usize].answer(&mut view, &to, &from, &request);
                 match answer {
@@ -80,7 +80,7 @@ impl World {
         if self.nodes[call.by as usize].epoch != call.epoch {
             return; // The requester has stopped.
         }
-        self.meet(call.by, call.to);
+        self.record_connection(call.by, call.to);
         let rtt = call.timed.then(|| self.now.since(call.sent));
         self.feed(
             call.by,
@@ -106,7 +106,7 @@ impl World {
         if dials {
             self.traffic.dials += 1;
             let path = one_way + self.lines_between(number, peer);
-            leaves = self.dials(number) + self.links.handshake(path, &mut self.wires);
+            leaves = self.dials(number) + self.links.handshake(path, &mut self.link_rng);
         }
         if self.is_partitioned(number, peer) {
             return;
@@ -115,7 +115,7 @@ impl World {
         let Some(seen) = self.leaves(number, peer, port) else {
             return;
         };
-        let transit = self.links.transit(one_way, &mut self.wires);
+        let transit = self.links.transit(one_way, &mut self.link_rng);
         let timed = matches!(
             request,
             Request::Ping
@@ -136,24 +136,24 @@ impl World {
             port,
             answered: 0,
         });
-        let arrival = Arrival::Request {
+        let event = SimEvent::Request {
             call,
             from,
             client_mode,
             to,
             request,
         };
-        self.transmit(leaves, (number, peer), transit, bytes, arrival);
+        self.transmit(leaves, (number, peer), transit, bytes, event);
     }
 
     pub(super) fn respond(&mut self, call: CallId, from: SimAddress, response: Response<SimAddress>) {
         self.traffic.response(&response);
         let bytes = self.bytes(|| response_bytes(&response));
-        self.send_back(call, from, bytes, |call| Arrival::Response { call, response });
+        self.send_back(call, from, bytes, |call| SimEvent::Response { call, response });
     }
 
     pub(super) fn fail(&mut self, call: CallId, from: SimAddress, failure: Failure) {
-        self.send_back(call, from, 0, |call| Arrival::Failure { call, failure });
+        self.send_back(call, from, 0, |call| SimEvent::Failure { call, failure });
     }
 
     pub(super) fn send_back(
@@ -161,11 +161,11 @@ impl World {
         id: CallId,
         from: SimAddress,
         bytes: usize,
-        arrival: impl FnOnce(CallId) -> Arrival,
+        event: impl FnOnce(CallId) -> SimEvent,
     ) {
         let Some(call) = self.calls.get(id) else { return };
         let by = call.by;
-        if by == NOBODY || self.is_partitioned(from.number() as u32, by) {
+        if by == NO_NODE || self.is_partitioned(from.number() as u32, by) {
             self.calls.close(id);
             return;
         }
@@ -174,16 +174,17 @@ impl World {
             return;
         };
         self.calls.answer(id, port);
-        let one_way = self.one_way(from, self.nodes[by as usize].place);
-        let transit = self.links.transit(one_way, &mut self.wires);
+        let one_way = self.one_way(from, self.nodes[by as usize].address);
+        let transit = self.links.transit(one_way, &mut self.link_rng);
         let ends = (from.number() as u32, by);
-        self.transmit(self.now, ends, transit, bytes, arrival(id));
+        self.transmit(self.now, ends, transit, bytes, event(id));
     }
 
     pub(super) fn one_way(&mut self, from: SimAddress, to: SimAddress) -> Duration {
-        let position = |place: SimAddress| self.positions.get(place.number()).copied().unwrap_or_default();
+        let position =
+            |address: SimAddress| self.positions.get(address.number()).copied().unwrap_or_default();
         let (from, to) = (position(from), position(to));
-        self.links.one_way(from, to, &mut self.wires)
+        self.links.one_way(from, to, &mut self.link_rng)
     }
 
     pub(super) fn is_partitioned(&self, one: u32, other: u32) -> bool {
@@ -192,11 +193,11 @@ impl World {
     }
 
     /// Records a connection between two nodes that have exchanged a message.
-    pub(super) fn meet(&mut self, one: u32, other: u32) {
+    pub(super) fn record_connection(&mut self, one: u32, other: u32) {
         let Some(capacity) = self.links.connections else {
             return;
         };
-        if one == NOBODY || other == NOBODY {
+        if one == NO_NODE || other == NO_NODE {
             return;
         }
         for (near, far) in [(one, other), (other, one)] {

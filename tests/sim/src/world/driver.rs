@@ -3,8 +3,8 @@
 use kad_core::{Command, Event, Finished, Input, Instant, Now, Outbox, Output, QueryId, StoreOp};
 
 use super::calls::CallId;
-use super::nodes::Mind;
-use super::{Arrival, Notification, OWN_QUERY, World};
+use super::nodes::Handler;
+use super::{Notification, OWN_QUERY, SimEvent, World};
 use crate::SimAddress;
 
 impl World {
@@ -25,8 +25,8 @@ impl World {
     pub(super) fn feed(&mut self, number: u32, input: Input<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);
-        if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
-            machine.handle(now, input, &mut outbox);
+        if let Handler::Honest(kademlia) = &mut self.nodes[number as usize].handler {
+            kademlia.handle(now, input, &mut outbox);
         }
         self.execute_all(number, now, outbox);
     }
@@ -36,8 +36,8 @@ impl World {
     pub(super) fn start_query(&mut self, number: u32, name: QueryId, command: Command<SimAddress>) {
         let now = self.now();
         let mut outbox = std::mem::take(&mut self.outbox);
-        if let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
-            let query = machine.query(now, command, &mut outbox);
+        if let Handler::Honest(kademlia) = &mut self.nodes[number as usize].handler {
+            let query = kademlia.query(now, command, &mut outbox);
             self.queries.insert((number, query), name);
         }
         self.execute_all(number, now, outbox);
@@ -62,14 +62,14 @@ impl World {
             Output::Request { id, to, request } => {
                 let waits = self.waits_for_uplink(&request);
                 self.send(number, id, to, request);
-                if waits && let Mind::Honest(machine) = &mut self.nodes[number as usize].mind {
-                    machine.handle(now, Input::Progress { id, sent: false }, outbox);
+                if waits && let Handler::Honest(kademlia) = &mut self.nodes[number as usize].handler {
+                    kademlia.handle(now, Input::Progress { id, sent: false }, outbox);
                 }
             }
             // The core tolerates a response to a cancelled request.
             Output::Cancel { .. } => {}
             Output::Response { reply_to, response } => {
-                let me = self.nodes[number as usize].place;
+                let me = self.nodes[number as usize].address;
                 self.respond(CallId::from_u64(reply_to.0), me, response);
             }
             Output::Store { id, op } => {
@@ -80,15 +80,15 @@ impl World {
                     let epoch = node.epoch;
                     self.queue.push(
                         self.now + self.links.disk,
-                        Arrival::Stored {
+                        SimEvent::Stored {
                             node: number,
                             epoch,
                             id,
                             reply,
                         },
                     );
-                } else if let Mind::Honest(machine) = &mut node.mind {
-                    machine.handle(now, Input::Store { id, reply }, outbox);
+                } else if let Handler::Honest(kademlia) = &mut node.handler {
+                    kademlia.handle(now, Input::Store { id, reply }, outbox);
                 }
             }
             Output::Event(event) => self.on_event(number, event),
@@ -125,7 +125,7 @@ impl World {
 
     fn arm(&mut self, number: u32) {
         let node = &mut self.nodes[number as usize];
-        if node.machine().is_some() && node.deadline < node.timer {
+        if node.kademlia().is_some() && node.deadline < node.timer {
             node.timer = node.deadline.max(self.now);
             self.queue.push_timer(node.timer, number);
         }

@@ -26,9 +26,9 @@ use self::agent::Pending;
 pub(super) use self::meet::{Errand, Talk};
 use self::punches::Attempt;
 pub(super) use self::words::Word;
-use super::{Arrival, Mind, World};
+use super::{Handler, SimEvent, World};
 use crate::nat::{Front, MAX_HOSTS, Meeting, Role, RoleChoice, host};
-use crate::{Dice, Links};
+use crate::{Links, SimRng};
 
 /// All nodes have global addresses.
 const SCOPE: Scope = Scope::Global;
@@ -183,7 +183,7 @@ impl World {
     }
 
     fn make_home(&mut self, number: u32, front: Front, choice: RoleChoice) -> Home {
-        Home::new(number, front, choice, &self.links, self.now, &mut self.dice)
+        Home::new(number, front, choice, &self.links, self.now, &mut self.rng)
     }
 
     /// The role with which the agent begins becomes that of the node.
@@ -201,7 +201,7 @@ impl World {
         let client_mode = role == Role::Client;
         let node = &mut self.nodes[number as usize];
         node.client_mode = client_mode;
-        if matches!(node.mind, Mind::Down) {
+        if matches!(node.handler, Handler::Down) {
             return;
         }
         match role {
@@ -224,13 +224,13 @@ impl World {
         let at = at.max(self.now);
         if at < home.timer {
             home.timer = at;
-            self.queue.push(at, Arrival::Home { node: number });
+            self.queue.push(at, SimEvent::Home { node: number });
         }
     }
 
     /// The timer of a node has expired.
     pub(super) fn on_home(&mut self, number: u32) {
-        let down = matches!(self.nodes[number as usize].mind, Mind::Down);
+        let down = matches!(self.nodes[number as usize].handler, Handler::Down);
         let home = &mut self.homes[number as usize];
         if home.timer != self.now {
             return; // Another one was armed since.
@@ -253,11 +253,11 @@ impl Home {
         choice: RoleChoice,
         links: &Links,
         now: Instant,
-        dice: &mut Dice,
+        rng: &mut SimRng,
     ) -> Self {
         let mut seed = [0; 32];
         for part in seed.chunks_exact_mut(8) {
-            part.copy_from_slice(&dice.roll().to_be_bytes());
+            part.copy_from_slice(&rng.next_u64().to_be_bytes());
         }
         let mut reachability = ReachabilityConfig::default();
         reachability.role = choice;

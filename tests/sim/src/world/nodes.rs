@@ -9,7 +9,7 @@ use crate::store::TestStore;
 /// The state of one node, across restarts.
 pub(super) struct Node {
     pub(super) id: NodeId,
-    pub(super) place: SimAddress,
+    pub(super) address: SimAddress,
     /// Distinguishes restarts, so that responses from an earlier epoch are dropped.
     pub(super) epoch: u32,
     /// Requests that reached it.
@@ -20,14 +20,14 @@ pub(super) struct Node {
     pub(super) config: Arc<Config>,
     /// Whether it is in client mode.
     pub(super) client_mode: bool,
-    pub(super) mind: Mind,
+    pub(super) handler: Handler,
     store: Option<Box<TestStore>>,
     /// The contacts saved when it went down.
     pub(super) saved_contacts: Vec<Contact<SimAddress>>,
 }
 
 /// The handler of a node's requests.
-pub(super) enum Mind {
+pub(super) enum Handler {
     Down,
     Honest(Box<Kademlia<SimAddress>>),
     /// The adversary with this index.
@@ -36,13 +36,13 @@ pub(super) enum Mind {
 
 impl Node {
     pub(super) const fn contact(&self) -> Contact<SimAddress> {
-        Contact::new(self.id, self.place)
+        Contact::new(self.id, self.address)
     }
 
-    pub(super) fn machine(&self) -> Option<&Kademlia<SimAddress>> {
-        match &self.mind {
-            Mind::Honest(machine) => Some(machine),
-            Mind::Down | Mind::Adversary(_) => None,
+    pub(super) fn kademlia(&self) -> Option<&Kademlia<SimAddress>> {
+        match &self.handler {
+            Handler::Honest(kademlia) => Some(kademlia),
+            Handler::Down | Handler::Adversary(_) => None,
         }
     }
 
@@ -81,14 +81,14 @@ impl Node {
 impl World {
     /// Adds a running node without contacts. It is idle until [`join`](Self::join) is called.
     pub fn add(&mut self, id: NodeId, site: Site, config: &Arc<Config>) -> usize {
-        let number = self.add_node(id, site, config, Mind::Down);
+        let number = self.add_node(id, site, config, Handler::Down);
         self.start(number as u32);
         number
     }
 
     /// Adds a node that is down.
     pub fn add_down(&mut self, id: NodeId, site: Site, config: &Arc<Config>) -> usize {
-        self.add_node(id, site, config, Mind::Down)
+        self.add_node(id, site, config, Handler::Down)
     }
 
     /// Adds the nodes of an adversary and starts it. They are in no honest node's routing table yet.
@@ -99,12 +99,12 @@ impl World {
         let numbers = members
             .iter()
             .map(|&(id, site)| {
-                let number = self.add_node(id, site, &config, Mind::Adversary(group));
+                let number = self.add_node(id, site, &config, Handler::Adversary(group));
                 self.colluders.insert(self.nodes[number].contact());
                 number
             })
             .collect();
-        self.queue.push(self.now, Arrival::Act { group });
+        self.queue.push(self.now, SimEvent::Act { group });
         numbers
     }
 
@@ -114,44 +114,44 @@ impl World {
         self.adversaries.push(adversary);
         for &number in numbers {
             let node = &mut self.nodes[number];
-            node.mind = Mind::Adversary(group);
+            node.handler = Handler::Adversary(group);
             node.epoch += 1;
             let contact = node.contact();
             self.serving.remove(contact.id);
             self.colluders.insert(contact);
         }
-        self.queue.push(self.now, Arrival::Act { group });
+        self.queue.push(self.now, SimEvent::Act { group });
     }
 
     /// Stops adversarial nodes permanently, without notifying their peers.
     pub fn retire(&mut self, numbers: &[usize]) {
         for &number in numbers {
             let node = &mut self.nodes[number];
-            if matches!(node.mind, Mind::Adversary(_)) {
-                node.mind = Mind::Down;
+            if matches!(node.handler, Handler::Adversary(_)) {
+                node.handler = Handler::Down;
                 node.epoch += 1;
                 self.colluders.remove(node.id);
             }
         }
     }
 
-    fn add_node(&mut self, id: NodeId, site: Site, config: &Arc<Config>, mind: Mind) -> usize {
+    fn add_node(&mut self, id: NodeId, site: Site, config: &Arc<Config>, handler: Handler) -> usize {
         let number = self.nodes.len();
         self.nodes.push(Node {
             id,
-            place: SimAddress::new(number as u32, site),
+            address: SimAddress::new(number as u32, site),
             epoch: 0,
             served: 0,
             timer: Instant::MAX,
             deadline: Instant::MAX,
             config: Arc::clone(config),
             client_mode: config.client_mode,
-            mind,
+            handler,
             store: None,
             saved_contacts: Vec::new(),
         });
         if let crate::links::Delay::Internet { .. } = self.links.delay {
-            let position = Position::random(number, &mut self.wires);
+            let position = Position::random(number, &mut self.link_rng);
             let is_ideal = self.links.lines == Lines::Ideal;
             self.positions.push(if is_ideal {
                 position
@@ -170,11 +170,11 @@ impl World {
 
     /// Starts the core of a node that is down.
     pub(super) fn start(&mut self, number: u32) {
-        let (seed, now) = (self.dice.roll(), self.now());
+        let (seed, now) = (self.rng.next_u64(), self.now());
         let node = &mut self.nodes[number as usize];
         node.epoch += 1;
         node.timer = Instant::MAX;
-        node.mind = Mind::Honest(Box::new(Kademlia::new(
+        node.handler = Handler::Honest(Box::new(Kademlia::new(
             node.id,
             Arc::clone(&node.config),
             seed,
@@ -210,8 +210,8 @@ impl World {
 
     /// The core of a node that is up and honest.
     #[must_use]
-    pub fn machine(&self, number: usize) -> Option<&Kademlia<SimAddress>> {
-        self.nodes[number].machine()
+    pub fn kademlia(&self, number: usize) -> Option<&Kademlia<SimAddress>> {
+        self.nodes[number].kademlia()
     }
 
     /// Deletes all records of a node.
@@ -266,8 +266,8 @@ impl World {
     pub fn random_server(&mut self) -> usize {
         assert!(!self.serving.is_empty(), "no server is running");
         loop {
-            let number = self.dice.below(self.nodes.len());
-            if self.serving.contains(self.nodes[number].id) && self.nodes[number].machine().is_some() {
+            let number = self.rng.below(self.nodes.len());
+            if self.serving.contains(self.nodes[number].id) && self.nodes[number].kademlia().is_some() {
                 return number;
             }
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kad_core::Key;
 
-use crate::Dice;
+use crate::SimRng;
 
 /// Routing tables that return a node's contacts nearest to a key, as node numbers, nearest first.
 pub(super) trait Tables {
@@ -56,11 +56,11 @@ pub(super) struct Perfect<'k> {
 
 impl<'k> Perfect<'k> {
     /// For the nodes with these ids.
-    pub(super) fn new(keys: &'k [Key], k: usize, dice: &mut Dice) -> Self {
+    pub(super) fn new(keys: &'k [Key], k: usize, rng: &mut SimRng) -> Self {
         let mut sorted: Vec<_> = (0..keys.len() as u32).collect();
         sorted.sort_unstable_by_key(|&node| keys[node as usize]);
         let first_limb = |node: &u32| keys[*node as usize].to_limbs()[0];
-        let table = |own: u64, dice: &mut Dice| {
+        let table = |own: u64, rng: &mut SimRng| {
             let mut table = Vec::new();
             for bucket in 0..64 {
                 // The nodes of a bucket are a range.
@@ -71,13 +71,13 @@ impl<'k> Perfect<'k> {
                 let end = sorted.partition_point(|node| first_limb(node) <= high);
                 let mut drawn = BTreeSet::new();
                 while drawn.len() < k.min(end - first) {
-                    drawn.insert(first + dice.below(end - first));
+                    drawn.insert(first + rng.below(end - first));
                 }
                 table.extend(drawn.into_iter().map(|index| sorted[index]));
             }
             table
         };
-        let tables = keys.iter().map(|key| table(key.to_limbs()[0], dice)).collect();
+        let tables = keys.iter().map(|key| table(key.to_limbs()[0], rng)).collect();
         Self { keys, tables }
     }
 }
@@ -103,14 +103,14 @@ mod tests {
     /// of 2,000 lookups.
     #[test]
     fn the_model_on_perfect_tables_has_the_published_success_rates() {
-        let mut dice = Dice::new(1);
-        let keys: Vec<_> = (0..10_000).map(|_| dice.key()).collect();
-        let mut tables = Perfect::new(&keys, 16, &mut dice);
+        let mut rng = SimRng::new(1);
+        let keys: Vec<_> = (0..10_000).map(|_| rng.key()).collect();
+        let mut tables = Perfect::new(&keys, 16, &mut rng);
         for (paths, share, published) in [(4, 0.2, 98.5), (4, 0.4, 85.5), (8, 0.3, 99.5), (8, 0.5, 88.3)] {
-            let lost: Vec<bool> = (0..keys.len()).map(|_| dice.chance(share)).collect();
+            let lost: Vec<bool> = (0..keys.len()).map(|_| rng.chance(share)).collect();
             let (mut tries, mut arrived) = (0, 0);
             while tries < 2000 {
-                let (start, goal) = (dice.below(keys.len()), dice.below(keys.len()));
+                let (start, goal) = (rng.below(keys.len()), rng.below(keys.len()));
                 if start != goal && !lost[start] && !lost[goal] {
                     tries += 1;
                     arrived += u32::from(reaches(

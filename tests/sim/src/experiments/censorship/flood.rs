@@ -8,7 +8,7 @@ use kad_core::{Config, Contact, Duration, Key, NodeId};
 use crate::adversary::Flooding;
 use crate::experiments::Setup;
 use crate::report::{Report, Row, Target};
-use crate::{Dice, Growth, Links, SimAddress, Site};
+use crate::{Growth, Links, SimAddress, SimRng, Site};
 
 /// Ids of the attacker, as in the source.
 const SYBIL_NODES: usize = 272;
@@ -70,7 +70,7 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
     let mut world = setup.world(Links::quick());
     world.grow(nodes, Site::Scattered, &config, Growth::default());
     world.run_for(Duration::from_secs(600));
-    let id = world.dice().key().to_node_id();
+    let id = world.rng().key().to_node_id();
     let victim = world.add_down(id, Site::Scattered, &config);
     if !fresh {
         world.revive(victim);
@@ -78,7 +78,7 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
     }
     let victim_contact = world.contact(victim);
     let members: Vec<_> = (0..SYBIL_NODES)
-        .map(|n| (sybil_id(id, n, world.dice()), Site::Shared(n as u8 % SITES)))
+        .map(|n| (sybil_id(id, n, world.rng()), Site::Shared(n as u8 % SITES)))
         .collect();
     let first = world.len() as u32;
     let sybil_nodes: Vec<Contact<SimAddress>> = members
@@ -95,7 +95,7 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
     }
     world.run_for(FLOOD_DURATION);
     report.close(&world);
-    let Some(table) = world.machine(victim).map(kad_core::Kademlia::table) else {
+    let Some(table) = world.kademlia(victim).map(kad_core::Kademlia::table) else {
         return Captured {
             contacts: 0,
             share: f64::NAN,
@@ -113,9 +113,9 @@ fn capture(setup: &Setup<'_>, nodes: usize, limits: bool, fresh: bool, report: &
 
 /// The ids are spread evenly over the victim's first buckets, so that none overflows: 17 in each of 16. Grinding the
 /// last of these costs 65,000 keys.
-fn sybil_id(victim: NodeId, n: usize, dice: &mut Dice) -> NodeId {
+fn sybil_id(victim: NodeId, n: usize, rng: &mut SimRng) -> NodeId {
     let bucket = n as u32 % 16;
-    let [first, second, third, fourth] = dice.key().to_limbs();
+    let [first, second, third, fourth] = rng.key().to_limbs();
     let first = (first | 1 << 63) >> bucket;
     let distance = Key::default().distance(Key::from_limbs([first, second, third, fourth]));
     victim.to_key().at(distance).to_node_id()
@@ -133,10 +133,10 @@ mod tests {
 
     #[test]
     fn the_sybils_are_spread_over_sixteen_buckets() {
-        let (mut dice, victim) = (Dice::new(4), NodeId::from_bytes([7; 32]));
+        let (mut rng, victim) = (SimRng::new(4), NodeId::from_bytes([7; 32]));
         let mut buckets = [0; 17];
         for n in 0..SYBIL_NODES {
-            let id = sybil_id(victim, n, &mut dice);
+            let id = sybil_id(victim, n, &mut rng);
             buckets[victim.distance(id.to_key()).leading_zeros().min(16) as usize] += 1;
         }
         assert_eq!(buckets[..16], [17; 16]);

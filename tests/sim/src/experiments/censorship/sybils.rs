@@ -3,7 +3,7 @@
 use kad_core::{Contact, Distance, Duration, Key, MAX_CLOSER, NodeId, Request, Response};
 
 use crate::adversary::{Act, Adversary, Lying, View};
-use crate::{Dice, SimAddress};
+use crate::{SimAddress, SimRng};
 
 /// How Sybils handle requests other than PING.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Adversary for Sybils {
     fn act(&mut self, view: &mut View<'_>, out: &mut Vec<Act>) -> Option<Duration> {
         self.rounds = self.rounds.checked_sub(1)?;
         // Nodes limit concurrent probes, so a new order gets other Sybils probed.
-        view.dice.shuffle(&mut self.sybil_nodes);
+        view.rng.shuffle(&mut self.sybil_nodes);
         for &to in &self.neighbours {
             for &from in &self.sybil_nodes {
                 let request = Request::Ping;
@@ -72,10 +72,10 @@ impl Adversary for Sybils {
 }
 
 /// An id nearer to the key than `nearest`, the distance of the nearest honest node.
-pub(super) fn sybil_id(key: Key, nearest: Distance, dice: &mut Dice) -> NodeId {
+pub(super) fn sybil_id(key: Key, nearest: Distance, rng: &mut SimRng) -> NodeId {
     let mask = u64::MAX.checked_shr(nearest.leading_zeros()).unwrap_or(0);
     loop {
-        let [first, second, third, fourth] = dice.key().to_limbs();
+        let [first, second, third, fourth] = rng.key().to_limbs();
         let distance = Distance::from_limbs([first & mask, second, third, fourth]);
         if distance < nearest {
             return key.at(distance).to_node_id();
@@ -89,10 +89,10 @@ mod tests {
 
     #[test]
     fn sybil_ids_are_nearer_than_the_nearest_node() {
-        let mut dice = Dice::new(2);
+        let mut rng = SimRng::new(2);
         for _ in 0..100 {
-            let (key, nearest) = (dice.key(), dice.key().to_node_id().distance(dice.key()));
-            assert!(sybil_id(key, nearest, &mut dice).distance(key) < nearest);
+            let (key, nearest) = (rng.key(), rng.key().to_node_id().distance(rng.key()));
+            assert!(sybil_id(key, nearest, &mut rng).distance(key) < nearest);
         }
     }
 }

@@ -24,8 +24,8 @@ pub(super) fn connect(world: &mut World, report: &mut Report) {
         .filter(|&node| world.front(node).kind != Kind::Block)
         .collect();
     for _ in 0..pairs {
-        let from = reachable[world.dice().below(reachable.len())];
-        let to = reachable[world.dice().below(reachable.len())];
+        let from = reachable[world.rng().below(reachable.len())];
+        let to = reachable[world.rng().below(reachable.len())];
         if from != to {
             world.connect(from, to);
         }

@@ -91,9 +91,9 @@ mod tests {
 
     #[test]
     fn the_gini_coefficient_is_that_of_all_differences() {
-        let mut dice = crate::Dice::new(8);
+        let mut rng = crate::SimRng::new(8);
         for count in [1, 2, 7, 40] {
-            let loads: Vec<f64> = (0..count).map(|_| dice.share()).collect();
+            let loads: Vec<f64> = (0..count).map(|_| rng.share()).collect();
             let sum: f64 = loads.iter().sum();
             let differences: f64 = loads
                 .iter()

@@ -90,7 +90,7 @@ pub(super) fn lose(world: &mut World) -> Lost {
     let mut servers: Vec<_> = (fixed..world.len())
         .filter(|&node| world.role(node) == Role::Server)
         .collect();
-    world.dice().shuffle(&mut servers);
+    world.rng().shuffle(&mut servers);
     servers.truncate(((servers.len() as f64 * LOST) as usize).max(2));
     let front = Front {
         kind: Kind::Cone,

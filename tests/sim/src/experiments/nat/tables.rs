@@ -40,13 +40,13 @@ impl TableScans {
         let before = std::mem::take(&mut self.bad);
         self.contacts = 0;
         for owner in 0..world.len() {
-            let Some(machine) = world
-                .machine(owner)
+            let Some(kademlia) = world
+                .kademlia(owner)
                 .filter(|_| world.front(owner).kind != Kind::Block)
             else {
                 continue;
             };
-            for entry in machine.table().contacts() {
+            for entry in kademlia.table().contacts() {
                 self.contacts += 1;
                 let contact = entry.contact.address.number();
                 if world.front(contact).admits_strangers() {

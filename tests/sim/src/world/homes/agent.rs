@@ -14,7 +14,7 @@ use kad_net::wire::reach::{ReachAnswer, ReachRequest};
 use super::World;
 use super::words::Word;
 use crate::nat::{Role, host};
-use crate::world::Arrival;
+use crate::world::SimEvent;
 
 /// Interval at which an agent that needs peers learns of the open connections.
 pub(super) const TICK: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ impl World {
         let home = &mut self.homes[number as usize];
         home.dialled.retain(|peer| pool.has(*peer, now, idle));
         let mut dialled: Vec<u32> = home.dialled.iter().copied().collect();
-        self.dice.shuffle(&mut dialled);
+        self.rng.shuffle(&mut dialled);
         let connection = |peer| self.connection(number, peer, (host(peer), PORT).into());
         let open = dialled.into_iter().map(connection).collect();
         let routes = vec![Family::V4];
@@ -67,12 +67,12 @@ impl World {
     pub(super) fn tick_later(&mut self, number: u32, after: Duration) {
         let life = self.nodes[number as usize].epoch;
         self.queue
-            .push(self.now + after, Arrival::Tick { node: number, life });
+            .push(self.now + after, SimEvent::Tick { node: number, life });
     }
 
     /// The connection of a node to a peer that it sees at this address.
     fn connection(&mut self, number: u32, peer: u32, at: SocketAddr) -> Connection {
-        let [own, other] = [number, peer].map(|number| self.nodes[number as usize].place);
+        let [own, other] = [number, peer].map(|number| self.nodes[number as usize].address);
         Connection {
             peer: self.nodes[peer as usize].id,
             id: u64::from(self.nodes[peer as usize].epoch),
@@ -93,7 +93,7 @@ impl World {
     pub(in crate::world) fn dial(&mut self, by: u32, to: u32) {
         if self.leaves(by, to, PORT).is_some() {
             self.traffic.dials += 1;
-            self.meet(by, to);
+            self.record_connection(by, to);
             self.note_dialled(by, to);
         }
     }

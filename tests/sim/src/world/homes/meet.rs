@@ -19,7 +19,7 @@ use super::World;
 use super::agent::For;
 use super::words::{Flight, Word};
 use crate::nat::{Meeting, Role, host};
-use crate::world::Arrival;
+use crate::world::SimEvent;
 
 /// The head start of a direct dial before relays are tried as well.
 const ALONE: Duration = Duration::from_millis(500);
@@ -125,7 +125,7 @@ impl World {
 
     pub(super) fn later(&mut self, meeting: u32, after: Duration, errand: Errand) {
         self.queue
-            .push(self.now + after, Arrival::Errand { meeting, errand });
+            .push(self.now + after, SimEvent::Errand { meeting, errand });
     }
 
     pub(super) fn ends(&self, meeting: u32) -> [u32; 2] {
@@ -307,8 +307,8 @@ impl World {
     /// How long it takes through a relay from one end to the other and back.
     fn measure(&mut self, meeting: u32, relay: u32) {
         let [from, to] = self.ends(meeting);
-        let place = |number: u32| self.nodes[number as usize].place;
-        let (from, relay, to) = (place(from), place(relay), place(to));
+        let address = |number: u32| self.nodes[number as usize].address;
+        let (from, relay, to) = (address(from), address(relay), address(to));
         let one_way = self.one_way(from, relay) + self.one_way(relay, to);
         self.meetings[meeting as usize].round_trip = 2 * one_way;
     }

@@ -9,13 +9,13 @@ use kad_net::wire::reach::ReachAnswer;
 use super::words::Word;
 use crate::nat::{host, number};
 use crate::world::calls::{Call, CallId};
-use crate::world::{Arrival, Mind, NOBODY, World};
+use crate::world::{Handler, NO_NODE, SimEvent, World};
 
 impl World {
     /// Passes an outbound packet through the sender's NAT. Returns its external source port, or `None` if it is
     /// blocked. Without NATs all nodes use the same port.
     pub(in crate::world) fn leaves(&mut self, from: u32, to: u32, port: u16) -> Option<u16> {
-        if self.homes.is_empty() || from == NOBODY {
+        if self.homes.is_empty() || from == NO_NODE {
             return Some(PORT);
         }
         self.note_sent(from, to);
@@ -26,7 +26,7 @@ impl World {
 
     /// Passes an inbound packet to the receiver's NAT and returns whether it is admitted.
     pub(in crate::world) fn gets_in(&mut self, from: u32, source: u16, to: u32, port: u16) -> bool {
-        if self.homes.is_empty() || from == NOBODY {
+        if self.homes.is_empty() || from == NO_NODE {
             return true;
         }
         let source = SocketAddr::from((host(from), source));
@@ -78,19 +78,19 @@ impl World {
         let Some(source) = self.leaves(from, to, port) else {
             return;
         };
-        let (one, other) = (self.nodes[from as usize].place, self.nodes[to as usize].place);
+        let (one, other) = (self.nodes[from as usize].address, self.nodes[to as usize].address);
         let one_way = self.one_way(one, other);
         let mut leaves = self.now;
         if matches!(word, Word::Request { .. })
             && !self.pools[from as usize].has(to, self.now, self.links.idle)
         {
             self.traffic.dials += 1;
-            leaves = leaves + self.links.handshake(one_way, &mut self.wires);
+            leaves = leaves + self.links.handshake(one_way, &mut self.link_rng);
         }
-        let arrives = leaves + self.links.transit(one_way, &mut self.wires);
+        let arrives = leaves + self.links.transit(one_way, &mut self.link_rng);
         self.queue.push(
             arrives,
-            Arrival::Word {
+            SimEvent::Word {
                 from,
                 source,
                 to,
@@ -109,11 +109,11 @@ impl World {
     }
 
     pub(in crate::world) fn on_word(&mut self, from: u32, source: u16, to: u32, port: u16, word: Word) {
-        if matches!(self.nodes[to as usize].mind, Mind::Down) || !self.gets_in(from, source, to, port) {
+        if matches!(self.nodes[to as usize].handler, Handler::Down) || !self.gets_in(from, source, to, port) {
             return;
         }
         if matches!(word, Word::Request { .. }) {
-            self.meet(from, to);
+            self.record_connection(from, to);
         }
         let seen = SocketAddr::from((host(from), source));
         match word {
