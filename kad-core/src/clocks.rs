@@ -21,10 +21,10 @@ use crate::{Duration, Instant, NodeId, Now, UnixTime};
 const MAX_CLOCKS: usize = 32;
 
 /// The least number of clocks for an estimate: two of five may be wrong.
-const ENOUGH: usize = 5;
+const MIN_READINGS: usize = 5;
 
 /// The least share of the contacts that could count, in percent: most of the first few may be wrong by chance.
-const ENOUGH_OF_ALL: usize = 75;
+const MIN_PERCENT: usize = 75;
 
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that count; a newer one replaces the oldest.
 const MAX_PER_SITE: usize = 1;
@@ -32,32 +32,32 @@ const MAX_PER_SITE: usize = 1;
 /// The offset in seconds that causes a warning. Records are refused from
 /// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are right to a fraction
 /// of a second.
-const WORTH_A_WARNING: u64 = 60;
+const WARNING_OFFSET: u64 = 60;
 
 /// The offset in seconds at which a warning ends, lower to prevent repeated warnings.
-const AS_GOOD_AS_NONE: u64 = 30;
+const RECOVERY_OFFSET: u64 = 30;
 
 /// If the wall clock advances by this many seconds more than the monotonic one between two inputs, it was set, or the
 /// monotonic clock stood still.
-const SLEPT: i64 = WORTH_A_WARNING.cast_signed();
+const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 
 /// No record is removed in this time after a start, and after the wall clock jumped ahead: without a network, or with a
 /// wrong time server, it may be years ahead until it is set.
-const UNTRUSTED: Duration = Duration::from_secs(3600);
+const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
 /// Contacts that are PINGed at once after all clocks were dropped. The network of a machine that has just resumed may
 /// still be down, and contacts that fail twice leave the table.
-const ASKED_AT_ONCE: usize = 8;
+const PINGS_AT_ONCE: usize = 8;
 
 /// The clock of one contact, in 24 bytes.
 #[derive(Debug)]
 struct Reading {
     /// The first 64 bits of its id.
-    of: u64,
+    peer: u64,
     /// Zero if its address has none.
-    site: u64,
+    subnet: u64,
     /// Its wall clock minus the monotonic clock of this node, in milliseconds.
-    apart: i64,
+    skew: i64,
 }
 
 /// The readings, oldest first.
@@ -65,7 +65,7 @@ struct Reading {
 pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
-    unasked: usize,
+    pings_due: usize,
     /// From when on this node's clock is trusted.
     trusted_from: Instant,
     warned: bool,
@@ -85,44 +85,44 @@ impl Clocks {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             readings: Vec::new(),
-            unasked: 0,
-            trusted_from: now + UNTRUSTED,
+            pings_due: 0,
+            trusted_from: now + DISTRUST_PERIOD,
             warned: false,
         }
     }
 
     /// Compares this node's clocks at two consecutive inputs.
     pub(crate) fn on_input(&mut self, before: Now, now: Now) {
-        let ahead = apart(now).saturating_sub(apart(before));
-        if ahead > SLEPT * 1000 {
-            self.trusted_from = now.monotonic + UNTRUSTED;
+        let ahead = skew(now).saturating_sub(skew(before));
+        if ahead > JUMP_THRESHOLD * 1000 {
+            self.trusted_from = now.monotonic + DISTRUST_PERIOD;
             if !self.readings.is_empty() {
                 self.readings.clear();
-                self.unasked = MAX_CLOCKS;
+                self.pings_due = MAX_CLOCKS;
             }
         }
     }
 
     /// The number of contacts to PING now only for their clocks.
-    pub(crate) fn take_unasked(&mut self) -> usize {
-        let some = self.unasked.min(ASKED_AT_ONCE);
-        self.unasked -= some;
+    pub(crate) fn take_pings(&mut self) -> usize {
+        let some = self.pings_due.min(PINGS_AT_ONCE);
+        self.pings_due -= some;
         // No record is removed before one clock is known.
         some.max(usize::from(self.readings.is_empty()))
     }
 
     /// Whether the clock of a contact is known.
-    pub(crate) fn has_heard(&self, id: NodeId) -> bool {
+    pub(crate) fn has_reading(&self, id: NodeId) -> bool {
         let [first, ..] = id.to_limbs();
-        self.readings.iter().any(|reading| reading.of == first)
+        self.readings.iter().any(|reading| reading.peer == first)
     }
 
     /// Stores the wall clock of a contact at an instant of this node's monotonic clock.
-    pub(crate) fn read(&mut self, of: NodeId, site: Option<u64>, unix: UnixTime, at: Instant) {
-        let ([of, ..], site) = (of.to_limbs(), site.unwrap_or_default());
-        let apart = millis(unix).saturating_sub(monotonic_millis(at));
-        self.readings.retain(|reading| reading.of != of);
-        let same_site = |reading: &Reading| site != 0 && reading.site == site;
+    pub(crate) fn read(&mut self, peer: NodeId, subnet: Option<u64>, unix: UnixTime, at: Instant) {
+        let ([peer, ..], subnet) = (peer.to_limbs(), subnet.unwrap_or_default());
+        let skew = millis(unix).saturating_sub(monotonic_millis(at));
+        self.readings.retain(|reading| reading.peer != peer);
+        let same_site = |reading: &Reading| subnet != 0 && reading.subnet == subnet;
         let of_site = self.readings.iter().filter(|reading| same_site(reading)).count();
         if of_site >= MAX_PER_SITE
             && let Some(oldest) = self.readings.iter().position(same_site)
@@ -134,20 +134,20 @@ impl Clocks {
         }
         if self.readings.len() == self.readings.capacity() {
             // Most nodes of a simulated network have few.
-            self.readings.reserve_exact(ENOUGH);
+            self.readings.reserve_exact(MIN_READINGS);
         }
-        self.readings.push(Reading { of, site, apart });
+        self.readings.push(Reading { peer, subnet, skew });
     }
 
     /// By how many seconds the clocks of the contacts are ahead of this node's one, less than zero if they are behind;
     /// `None` if too few are known.
     pub(crate) fn offset(&self, now: Now, contacts: usize) -> Option<i64> {
-        let enough = (contacts.min(MAX_CLOCKS) * ENOUGH_OF_ALL / 100).max(ENOUGH);
+        let enough = (contacts.min(MAX_CLOCKS) * MIN_PERCENT / 100).max(MIN_READINGS);
         self.median(now).filter(|_| self.readings.len() >= enough)
     }
 
     /// This node's wall clock, or that of the contacts if it is earlier, because removing a record is final. `None`
-    /// while this node's clock is not [trusted](UNTRUSTED), and while there are contacts but no clock is known.
+    /// while this node's clock is not [trusted](DISTRUST_PERIOD), and while there are contacts but no clock is known.
     pub(crate) fn earliest(&self, now: Now, contacts: usize) -> Option<UnixTime> {
         if now.monotonic < self.trusted_from {
             return None;
@@ -159,13 +159,13 @@ impl Clocks {
 
     /// The median offset in seconds.
     fn median(&self, now: Now) -> Option<i64> {
-        let own = apart(now);
-        let mut room = [0; MAX_CLOCKS];
+        let own = skew(now);
+        let mut buffer = [0; MAX_CLOCKS];
         let known = self.readings.len();
-        for (place, reading) in room.iter_mut().zip(&self.readings) {
-            *place = reading.apart.saturating_sub(own);
+        for (index, reading) in buffer.iter_mut().zip(&self.readings) {
+            *index = reading.skew.saturating_sub(own);
         }
-        let known = &mut room[..known];
+        let known = &mut buffer[..known];
         known.sort_unstable();
         let half = known.len() / 2;
         let middle = match known.len() {
@@ -177,14 +177,14 @@ impl Clocks {
     }
 
     /// The change to report for an offset.
-    pub(crate) fn note(&mut self, offset: Option<i64>) -> Option<Change> {
+    pub(crate) fn check(&mut self, offset: Option<i64>) -> Option<Change> {
         let offset = offset?;
         match (self.warned, offset.unsigned_abs()) {
-            (false, off) if off > WORTH_A_WARNING => {
+            (false, off) if off > WARNING_OFFSET => {
                 self.warned = true;
                 Some(Change::Off(offset))
             }
-            (true, off) if off <= AS_GOOD_AS_NONE => {
+            (true, off) if off <= RECOVERY_OFFSET => {
                 self.warned = false;
                 Some(Change::Right)
             }
@@ -194,7 +194,7 @@ impl Clocks {
 }
 
 /// This node's wall clock less the monotonic one, in milliseconds.
-fn apart(now: Now) -> i64 {
+fn skew(now: Now) -> i64 {
     millis(now.unix).saturating_sub(monotonic_millis(now.monotonic))
 }
 
@@ -266,16 +266,16 @@ mod tests {
         }
         // A node that sleeps for an hour and hears its contacts again.
         let mut clocks = read([0; 7]);
-        assert_eq!(clocks.take_unasked(), 0);
+        assert_eq!(clocks.take_pings(), 0);
         assert_eq!(
-            Clocks::new(Instant::ZERO).take_unasked(),
+            Clocks::new(Instant::ZERO).take_pings(),
             1,
             "of none that was heard, one is asked"
         );
         clocks.on_input(now(100, 0), now(100, 3_600));
         clocks.on_input(now(100, 3_600), now(100, 7_200));
         assert_eq!(clocks.offset(now(100, 3_600), 7), None);
-        let asked: Vec<_> = (0..6).map(|_| clocks.take_unasked()).collect();
+        let asked: Vec<_> = (0..6).map(|_| clocks.take_pings()).collect();
         assert_eq!(asked, [8, 8, 8, 8, 1, 1]);
         for n in 0..7 {
             let unix = UnixTime::from_secs(UNIX + 3_700 + n);
@@ -293,9 +293,9 @@ mod tests {
         assert_eq!(at(&read([0, 0, 900]), 0), right);
         assert_eq!(at(&read([0; 5]), -86_400), Some(now(3_600, -86_400).unix));
         // Contacts that were not heard yet may say otherwise; without any there is only this node's clock.
-        let unheard = Clocks::new(Instant::ZERO);
-        assert_eq!(at(&unheard, 0), None);
-        assert_eq!(unheard.earliest(now(3_600, 0), 0), right);
+        let unread = Clocks::new(Instant::ZERO);
+        assert_eq!(at(&unread, 0), None);
+        assert_eq!(unread.earliest(now(3_600, 0), 0), right);
     }
 
     #[test]
@@ -367,12 +367,12 @@ mod tests {
     #[test]
     fn an_offset_is_warned_of_once_and_once_more_when_it_has_ended() {
         let mut clocks = Clocks::new(Instant::ZERO);
-        assert_eq!(clocks.note(None), None);
-        assert_eq!(clocks.note(Some(-60)), None);
-        assert_eq!(clocks.note(Some(-61)), Some(Change::Off(-61)));
-        assert_eq!(clocks.note(Some(-5_000)), None);
-        assert_eq!(clocks.note(Some(31)), None);
-        assert_eq!(clocks.note(Some(30)), Some(Change::Right));
-        assert_eq!(clocks.note(Some(31)), None);
+        assert_eq!(clocks.check(None), None);
+        assert_eq!(clocks.check(Some(-60)), None);
+        assert_eq!(clocks.check(Some(-61)), Some(Change::Off(-61)));
+        assert_eq!(clocks.check(Some(-5_000)), None);
+        assert_eq!(clocks.check(Some(31)), None);
+        assert_eq!(clocks.check(Some(30)), Some(Change::Right));
+        assert_eq!(clocks.check(Some(31)), None);
     }
 }

@@ -52,9 +52,9 @@ pub struct Kademlia<A> {
     maintenance: Maintenance,
     timeouts: TimeoutEstimator,
     /// When a request that had to wait for the uplink of this node last got through.
-    uplink_moved: Instant,
+    uplink_progress: Instant,
     /// Until when small requests may have to wait behind large ones.
-    uplink_busy: Instant,
+    uplink_busy_until: Instant,
     /// Peers that are suspect or down.
     liveness: PeerNotes<A, Liveness>,
     /// Nodes that use the key of a contact at another address.
@@ -92,8 +92,8 @@ impl<A: Address> Kademlia<A> {
             deadline: None,
             maintenance,
             timeouts: TimeoutEstimator::default(),
-            uplink_moved: now.monotonic,
-            uplink_busy: now.monotonic,
+            uplink_progress: now.monotonic,
+            uplink_busy_until: now.monotonic,
             liveness: PeerNotes::new(),
             duplicates: PeerNotes::new(),
             scratch: ClosestScratch::default(),
@@ -152,7 +152,7 @@ impl<A: Address> Kademlia<A> {
             Input::Store { id, reply } => self.on_store_reply(now, Handle::from_u64(id.0), reply, out),
             Input::Stays { contact, not_at } => self.on_stays(now, &contact, not_at, out),
             Input::Gone { contact } => self.on_gone(now, &contact, out),
-            Input::Role { client_mode } => self.on_role(now, client_mode, out),
+            Input::Role { client_mode } => self.set_mode(now, client_mode, out),
             Input::Timeout => self.on_timeout(now, out),
         }
         self.output_deadline(out);
@@ -213,7 +213,7 @@ impl<A: Address> Kademlia<A> {
     fn guess(&self) -> Option<NetworkSize> {
         let (k, own, mut scratch) = (self.config.k, self.local_id().to_key(), ClosestScratch::default());
         let last = self.table.closest(own, k, &mut scratch).nth(k.checked_sub(1)?)?;
-        Some(NetworkSize::guess(k, last.contact.id.distance(own)))
+        Some(NetworkSize::from_neighbours(k, last.contact.id.distance(own)))
     }
 
     fn clock_offset(&self) -> Option<i64> {
@@ -224,14 +224,14 @@ impl<A: Address> Kademlia<A> {
     /// few are known.
     fn check_clock(&mut self, now: Now, out: &mut Outbox<A>) {
         let (table, clocks) = (&self.table, &mut self.clocks);
-        let count = clocks.take_unasked();
-        let unheard = |entry: &Entry<'_, A>| entry.failures == 0 && !clocks.has_heard(entry.contact.id);
+        let count = clocks.take_pings();
+        let unheard = |entry: &Entry<'_, A>| entry.failures == 0 && !clocks.has_reading(entry.contact.id);
         let unheard = table.contacts().filter(unheard).take(count);
         let unheard: Vec<_> = unheard.map(|entry| entry.contact.clone()).collect();
         for contact in unheard {
             self.probe(now, contact, out);
         }
-        let change = self.clocks.note(self.clock_offset());
+        let change = self.clocks.check(self.clock_offset());
         let event = match change {
             Some(Change::Off(offset)) => Event::ClockOff { offset },
             Some(Change::Right) => Event::ClockRight,
@@ -247,8 +247,8 @@ impl<A: Address> Kademlia<A> {
                 return;
             };
             match owner {
-                Timer::Request(place) => self.on_request_timer(now, place, out),
-                Timer::Query(place) => self.on_query_timer(now, place, out),
+                Timer::Request(index) => self.on_request_timer(now, index, out),
+                Timer::Query(index) => self.on_query_timer(now, index, out),
                 Timer::Maintenance => self.on_maintenance_timer(now, out),
             }
         }

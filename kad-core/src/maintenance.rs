@@ -10,7 +10,7 @@ use crate::{Config, Duration, ID_BITS, Instant};
 /// Time from the start to a second lookup of this node's id, because nodes that join at the same moment may miss each
 /// other. After that, the node refreshes buckets that are not full, at intervals that quadruple up to a quarter of
 /// [`Config::refresh`]: a young network grows while its first nodes have nothing to look up.
-const FIRST_REFRESH: Duration = Duration::from_secs(5);
+const FIRST_REFRESH_DELAY: Duration = Duration::from_secs(5);
 
 /// The next time of each task, and which tasks are running.
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub(crate) struct Maintenance {
     next_due: Instant,
     /// When own records are due that expire before two further scans, in whole seconds: at most as many times as two
     /// pauses have seconds.
-    soon_due: BTreeSet<Instant>,
+    early_scans: BTreeSet<Instant>,
     pub(crate) next_refresh: Instant,
     pub(crate) next_repair: Instant,
     /// When to ping each silent contact of the table.
@@ -50,10 +50,10 @@ impl Maintenance {
     pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
         Self {
             next_expire: now + rng.shortened(config.expire()),
-            next_due: now + rng.shortened(scan_pause(config)),
-            soon_due: BTreeSet::new(),
+            next_due: now + rng.shortened(scan_interval(config)),
+            early_scans: BTreeSet::new(),
             next_repair: now + rng.shortened(config.first_repair()),
-            next_refresh: now + rng.shortened(FIRST_REFRESH.min(config.refresh)),
+            next_refresh: now + rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh)),
             silence: PingSchedule::new(config.refresh, now),
             looked_up: Vec::new(),
             waiting: [0; 4],
@@ -84,34 +84,34 @@ impl Maintenance {
     /// Schedules the checks of a new node for one that became a server.
     pub(crate) fn restart(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
         self.looks = 0;
-        self.next_refresh = later(now, rng.shortened(FIRST_REFRESH.min(config.refresh)));
+        self.next_refresh = later(now, rng.shortened(FIRST_REFRESH_DELAY.min(config.refresh)));
         let repair = later(now, rng.shortened(config.first_repair()));
         self.next_repair = self.next_repair.min(repair);
     }
 
     /// When due records are read next.
     pub(crate) fn next_scan(&self) -> Instant {
-        let soon = self.soon_due.first().copied();
+        let soon = self.early_scans.first().copied();
         soon.map_or(self.next_due, |soon| soon.min(self.next_due))
     }
 
     pub(crate) fn plan_due(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
-        self.soon_due.retain(|&due| due > now);
+        self.early_scans.retain(|&due| due > now);
         if self.next_due <= now {
-            self.next_due = later(now, rng.shortened(scan_pause(config)));
+            self.next_due = later(now, rng.shortened(scan_interval(config)));
         }
     }
 
     /// Delays the next regular scan.
-    pub(crate) fn put_off_scan(&mut self, now: Instant, wait: Duration) {
+    pub(crate) fn postpone_scan(&mut self, now: Instant, wait: Duration) {
         self.next_due = later(now, wait);
     }
 
     /// An own record is due after this time. One that expires before a regular scan finds it gets a scan of its own.
     pub(crate) fn scan_after(&mut self, config: &Config, now: Instant, wait: Duration) {
-        if wait <= 2 * scan_pause(config) {
+        if wait <= 2 * scan_interval(config) {
             let due = (now + wait).as_micros().div_ceil(1_000_000);
-            self.soon_due
+            self.early_scans
                 .insert(Instant::from_micros(due.saturating_mul(1_000_000)));
         }
     }
@@ -127,7 +127,7 @@ impl Maintenance {
         has_room: impl Fn(u32) -> bool,
     ) {
         // The pauses grow by a factor of four up to the interval.
-        let waited = |looks: u8| FIRST_REFRESH.saturating_mul(4u32.saturating_pow(looks.into()));
+        let waited = |looks: u8| FIRST_REFRESH_DELAY.saturating_mul(4u32.saturating_pow(looks.into()));
         let young = waited(self.looks) < config.refresh;
         // The first check is for the neighbourhood only: nodes that joined at the same time may have missed each other.
         let first = young && self.looks == 0;
@@ -182,7 +182,7 @@ impl Maintenance {
 }
 
 /// The pause between two scans for due records: a minute, or a quarter of a shorter interval.
-fn scan_pause(config: &Config) -> Duration {
+fn scan_interval(config: &Config) -> Duration {
     Duration::from_secs(60)
         .min(config.repair)
         .min(config.republish / 4)

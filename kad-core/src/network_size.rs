@@ -45,7 +45,7 @@ const GROWTH: usize = 4;
 
 /// With fewer samples, every check of the buckets takes one more. Those from joining are as old as the node, and a
 /// young network may have grown since.
-const FEW_SAMPLES: usize = 12;
+const MIN_SAMPLES: usize = 12;
 
 /// An estimate of the number of nodes, including this one. See [`Stats::network_size`](crate::Stats::network_size).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub struct NetworkSize {
 impl NetworkSize {
     /// An estimate from the distance of the n-th nearest contact. It is one sample at a key that attackers can choose,
     /// and contacts may be missing: so the interval is from half to twice.
-    pub(crate) fn guess(nth: usize, distance: Distance) -> Self {
+    pub(crate) fn from_neighbours(nth: usize, distance: Distance) -> Self {
         let nodes = from_density(nth, distance);
         Self {
             nodes,
@@ -128,7 +128,7 @@ impl Samples {
     }
 
     /// Whether a lookup of this random key is a sample.
-    pub(crate) fn is_one(own: NodeId, target: Key) -> bool {
+    pub(crate) fn is_sample(own: NodeId, target: Key) -> bool {
         target.to_limbs()[3].trailing_zeros() >= own.distance(target).leading_zeros()
     }
 
@@ -155,29 +155,29 @@ impl Samples {
     }
 
     /// Whether to take another sample: there are few, or the last one is older than `age`.
-    pub(crate) fn want_another(&self, now: Instant, age: Duration) -> bool {
-        self.taken < FEW_SAMPLES || self.last + age <= now
+    pub(crate) fn needs_sample(&self, now: Instant, age: Duration) -> bool {
+        self.taken < MIN_SAMPLES || self.last + age <= now
     }
 
     /// The estimate from all samples, if there are any. `k` is the number of results of a lookup.
     pub(crate) fn network_size(&self, k: usize) -> Option<NetworkSize> {
-        let mut room = [0; MAX_SAMPLES];
-        let sorted = self.sorted(&mut room);
+        let mut buffer = [0; MAX_SAMPLES];
+        let sorted = self.sorted(&mut buffer);
         let nodes = median(sorted);
         let rank = trimmed(sorted.len());
         let (&first, &last) = (sorted.get(rank)?, sorted.iter().rev().nth(rank)?);
-        let spread = u128::from(spread(sorted.len(), k, nodes));
+        let margin = u128::from(margin(sorted.len(), k, nodes));
         let scaled = |by: u128, of: u128| u64::try_from(u128::from(nodes) * by / of).unwrap_or(u64::MAX);
         Some(NetworkSize {
             nodes,
-            low: first.min(scaled(1 << 16, (1 << 16) + spread)),
-            high: last.max(scaled((1 << 16) + spread, 1 << 16)),
+            low: first.min(scaled(1 << 16, (1 << 16) + margin)),
+            high: last.max(scaled((1 << 16) + margin, 1 << 16)),
             samples: sorted.len() as u32,
         })
     }
 
-    fn sorted<'r>(&self, room: &'r mut [u64; MAX_SAMPLES]) -> &'r [u64] {
-        let taken = &mut room[..self.nodes.len()];
+    fn sorted<'r>(&self, buffer: &'r mut [u64; MAX_SAMPLES]) -> &'r [u64] {
+        let taken = &mut buffer[..self.nodes.len()];
         taken.copy_from_slice(&self.nodes);
         taken.sort_unstable();
         taken
@@ -219,7 +219,7 @@ fn trimmed(samples: usize) -> usize {
 }
 
 /// Twice the theoretical relative standard deviation of the median of this number of samples, in parts of 65,536.
-fn spread(samples: usize, k: usize, nodes: u64) -> u64 {
+fn margin(samples: usize, k: usize, nodes: u64) -> u64 {
     /// The variance of a sample of k nodes is 1 / k, and that of a median of m samples pi / 2 m of that. Four times
     /// this.
     const TWO_PI: u64 = 26_986_075_409;

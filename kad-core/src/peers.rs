@@ -31,7 +31,7 @@ pub(crate) struct PeerNotes<A, T>(BTreeMap<NodeId, Note<A, T>>);
 struct Note<A, T> {
     address: A,
     until: Instant,
-    about: T,
+    value: T,
 }
 
 impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
@@ -39,7 +39,7 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
         Self(BTreeMap::new())
     }
 
-    pub(crate) fn insert(&mut self, contact: &Contact<A>, about: T, until: Instant) {
+    pub(crate) fn insert(&mut self, contact: &Contact<A>, value: T, until: Instant) {
         if self.0.len() >= MAX_NOTES && !self.0.contains_key(&contact.id) {
             let first = self.0.iter().min_by_key(|(_, note)| note.until);
             let first = first.map(|(&id, _)| id);
@@ -51,7 +51,7 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
             Note {
                 address,
                 until,
-                about,
+                value,
             },
         );
     }
@@ -62,20 +62,20 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
 
     /// The note about a contact at this address.
     pub(crate) fn get(&self, contact: &Contact<A>, now: Instant) -> Option<&T> {
-        let (address, about) = self.of(contact.id, now)?;
-        (*address == contact.address).then_some(about)
+        let (address, value) = self.of(contact.id, now)?;
+        (*address == contact.address).then_some(value)
     }
 
     /// The note about a peer, and for which of its addresses it holds.
     pub(crate) fn of(&self, id: NodeId, now: Instant) -> Option<(&A, &T)> {
         let note = self.0.get(&id).filter(|note| now < note.until)?;
-        Some((&note.address, &note.about))
+        Some((&note.address, &note.value))
     }
 
     /// All notes that hold, with their addresses.
     pub(crate) fn iter(&self, now: Instant) -> impl Iterator<Item = (&A, &T)> {
         let current = self.0.values().filter(move |note| now < note.until);
-        current.map(|note| (&note.address, &note.about))
+        current.map(|note| (&note.address, &note.value))
     }
 }
 

@@ -4,7 +4,7 @@
 //! response postpones that, so a node with traffic sends few of these PINGs.
 //!
 //! - A contact is due when it was idle for the interval less a sixty-fourth, which is left for a second attempt.
-//! - Contacts are PINGed in *rounds* of at most [`ROUND`], those that were idle for longest first, with a pause between
+//! - Contacts are PINGed in *rounds* of at most [`PINGS_PER_ROUND`], those that were idle for longest first, with a pause between
 //!   two rounds. So there are no bursts, even if all contacts answered in the same minute, as for a node that has just
 //!   joined.
 //! - Full rounds for all contacts take half of the idle time. Each round has as few contacts as possible such that full
@@ -17,28 +17,28 @@
 use crate::{Duration, Instant};
 
 /// Contacts that are PINGed at once.
-pub(crate) const ROUND: usize = 8;
+pub(crate) const PINGS_PER_ROUND: usize = 8;
 
 /// The least number of rounds in half of the idle time. The pause is the same for all tables of up to 512 contacts,
 /// which is more than a table with buckets of 20 has in a network of a million nodes.
-const ROUNDS: usize = 64;
+const MIN_ROUNDS: usize = 64;
 
 /// The next round, and which contacts the last ones have PINGed.
 #[derive(Debug)]
 pub(crate) struct PingSchedule {
     next: Instant,
     /// Contacts that last answered before this time were PINGed.
-    unasked: Instant,
+    pinged_before: Instant,
     /// The most contacts so far. It never falls, or rounds that were postponed could not all take place in time.
-    most: u32,
+    peak_contacts: u32,
 }
 
 impl PingSchedule {
     pub(crate) fn new(refresh: Duration, now: Instant) -> Self {
         Self {
-            next: later(now, max_silence(refresh) / 2),
-            unasked: Instant::ZERO,
-            most: 0,
+            next: later(now, max_idle(refresh) / 2),
+            pinged_before: Instant::ZERO,
+            peak_contacts: 0,
         }
     }
 
@@ -48,55 +48,59 @@ impl PingSchedule {
     }
 
     /// Contacts that last answered at this time or later were not PINGed yet.
-    pub(crate) const fn unasked(&self) -> Instant {
-        self.unasked
+    pub(crate) const fn pinged_before(&self) -> Instant {
+        self.pinged_before
     }
 
-    /// The number of contacts to PING now, at most [`ROUND`]: the first of `heard`, which has the last responses of the
+    /// The number of contacts to PING now, at most [`PINGS_PER_ROUND`]: the first of `last_seen`, which has the last responses of the
     /// contacts that were not PINGed yet, ascending. `contacts` is the size of the table.
     pub(crate) fn plan(
         &mut self,
         refresh: Duration,
         now: Instant,
         contacts: usize,
-        heard: &[Instant],
+        last_seen: &[Instant],
     ) -> usize {
-        self.most = self.most.max(u32::try_from(contacts).unwrap_or(u32::MAX));
-        let (max_silence, pace) = (max_silence(refresh), self.pace(refresh));
-        let (mut count, mut latest) = (0, now + max_silence / 2);
-        for (place, &heard) in heard.iter().enumerate() {
-            let due = heard + max_silence;
-            let rounds_before = u32::try_from(place / ROUND).unwrap_or(u32::MAX);
-            latest = latest.min(before(due, pace.saturating_mul(rounds_before)));
-            let rounds_left = due.since(now).as_micros() / pace.as_micros().max(1);
-            let asked_later =
-                usize::try_from(rounds_left).map_or(usize::MAX, |left| left.saturating_mul(ROUND));
-            count = count.max((place + 1).saturating_sub(asked_later));
+        self.peak_contacts = self
+            .peak_contacts
+            .max(u32::try_from(contacts).unwrap_or(u32::MAX));
+        let (max_idle, pause) = (max_idle(refresh), self.pause(refresh));
+        let (mut count, mut latest) = (0, now + max_idle / 2);
+        for (index, &last_seen) in last_seen.iter().enumerate() {
+            let due = last_seen + max_idle;
+            let rounds_before = u32::try_from(index / PINGS_PER_ROUND).unwrap_or(u32::MAX);
+            latest = latest.min(before(due, pause.saturating_mul(rounds_before)));
+            let rounds_left = due.since(now).as_micros() / pause.as_micros().max(1);
+            let pinged_later =
+                usize::try_from(rounds_left).map_or(usize::MAX, |left| left.saturating_mul(PINGS_PER_ROUND));
+            count = count.max((index + 1).saturating_sub(pinged_later));
         }
         // More only if this comes too late: the machine has slept.
-        count = count.min(ROUND);
+        count = count.min(PINGS_PER_ROUND);
         let Some(last) = count.checked_sub(1) else {
             self.next = later(now, latest.since(now));
             return 0;
         };
-        self.next = later(now, pace);
+        self.next = later(now, pause);
         // Some contacts with the same last response may be left.
-        self.unasked = match heard.get(count) {
-            Some(&next) if next == heard[last] => next,
-            _ => later(heard[last], Duration::ZERO),
+        self.pinged_before = match last_seen.get(count) {
+            Some(&next) if next == last_seen[last] => next,
+            _ => later(last_seen[last], Duration::ZERO),
         };
         count
     }
 
     /// The pause between two rounds.
-    fn pace(&self, refresh: Duration) -> Duration {
-        let rounds = (self.most as usize).div_ceil(ROUND).max(ROUNDS);
-        whole(max_silence(refresh) / 2 / u32::try_from(rounds).unwrap_or(u32::MAX))
+    fn pause(&self, refresh: Duration) -> Duration {
+        let rounds = (self.peak_contacts as usize)
+            .div_ceil(PINGS_PER_ROUND)
+            .max(MIN_ROUNDS);
+        whole(max_idle(refresh) / 2 / u32::try_from(rounds).unwrap_or(u32::MAX))
     }
 }
 
 /// How long a contact may be idle.
-fn max_silence(refresh: Duration) -> Duration {
+fn max_idle(refresh: Duration) -> Duration {
     whole(refresh - refresh / 64)
 }
 

@@ -19,12 +19,12 @@ mod store;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::anti_entropy::{AntiEntropy, Direction, Visit};
+pub(crate) use self::anti_entropy::{AntiEntropy, Assignment, Direction};
 pub(crate) use self::bootstrap::Bootstrap;
-pub(crate) use self::find_node::{FindNode, peer_record_of};
+pub(crate) use self::find_node::{FindNode, peer_record_query};
 pub(crate) use self::find_value::FindValueTask;
-pub(crate) use self::offer::{State as OfferState, TakeOffer, Value as OfferedValue};
-pub(crate) use self::pace::Pace;
+pub(crate) use self::offer::{IncomingOffer, State as OfferState, Value as OfferedValue};
+pub(crate) use self::pace::TransferTimes;
 pub(crate) use self::placement::PlacementPolicy;
 pub(crate) use self::publish::{DueRegion, NextRepublish, Publish, Republish};
 pub(crate) use self::region::Region;
@@ -43,13 +43,13 @@ pub(crate) struct Query<A> {
     /// Its name in events to the application; `None` for the node's own queries.
     pub(crate) id: Option<QueryId>,
     /// The application was notified that enough peers hold its record. It is notified once more at the end.
-    pub(crate) released: bool,
+    pub(crate) is_reported: bool,
     pub(crate) started: Instant,
     /// When a peer last took or gave records; at first when the query started.
     pub(crate) progress: Instant,
     /// How long peers took lately to take or give records.
-    pub(crate) pace: Pace,
-    pub(crate) effort: QueryStats,
+    pub(crate) transfer_times: TransferTimes,
+    pub(crate) stats: QueryStats,
     /// The requests whose responses it waits for, at most twice k.
     pub(crate) requests: Vec<Handle>,
     pub(crate) lookup: Option<Lookup<A>>,
@@ -66,7 +66,7 @@ pub(crate) enum Task<A> {
     Bootstrap(Bootstrap),
     Single(SingleRequest<A>),
     AntiEntropy(AntiEntropy<A>),
-    TakeOffer(TakeOffer<A>),
+    IncomingOffer(IncomingOffer<A>),
 }
 
 /// What one kind of query does. The defaults are those of a query that does nothing but a lookup.
@@ -81,7 +81,7 @@ pub(crate) trait QueryTask<A: Address> {
         _from: &Contact<A>,
         response: Response<A>,
         _took: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Nodes {
                 closer,
@@ -106,7 +106,7 @@ pub(crate) trait QueryTask<A: Address> {
     fn on_store_reply(&mut self, _reply: StoreReply) {}
 
     /// Whether enough peers hold the record, so that the application need not wait for the others.
-    fn has_enough(&self, _lookup: Option<&Lookup<A>>) -> bool {
+    fn has_quorum(&self, _lookup: Option<&Lookup<A>>) -> bool {
         false
     }
 
@@ -141,7 +141,7 @@ impl<A: Address> Task<A> {
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
             Self::AntiEntropy(task) => task,
-            Self::TakeOffer(task) => task,
+            Self::IncomingOffer(task) => task,
         }
     }
 
@@ -154,7 +154,7 @@ impl<A: Address> Task<A> {
             Self::Bootstrap(task) => task,
             Self::Single(task) => task,
             Self::AntiEntropy(task) => task,
-            Self::TakeOffer(task) => task,
+            Self::IncomingOffer(task) => task,
         }
     }
 }
@@ -183,14 +183,14 @@ impl QueryEnd {
 
 /// What a lookup learns from a response.
 #[derive(Debug)]
-pub(crate) struct Learned<A> {
+pub(crate) struct Hints<A> {
     /// Contacts that the peer named.
     closer: Vec<Contact<A>>,
     /// The peer cannot be a result of the lookup: it does not hold the record.
     is_no_result: bool,
 }
 
-impl<A> From<Vec<Contact<A>>> for Learned<A> {
+impl<A> From<Vec<Contact<A>>> for Hints<A> {
     fn from(closer: Vec<Contact<A>>) -> Self {
         let is_no_result = false;
         Self { closer, is_no_result }
@@ -257,11 +257,11 @@ impl<A: Address> Query<A> {
         took: Duration,
         alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
-        let learned = self.task.as_dyn_mut().on_response(from, response, took)?;
+        let hints = self.task.as_dyn_mut().on_response(from, response, took)?;
         if let Some(lookup) = &mut self.lookup {
-            let closer = learned.closer.into_iter().take(MAX_CLOSER);
+            let closer = hints.closer.into_iter().take(MAX_CLOSER);
             lookup.on_response(from, closer.filter(alive));
-            if learned.is_no_result {
+            if hints.is_no_result {
                 lookup.exclude(from.id);
             }
         }
@@ -272,16 +272,16 @@ impl<A: Address> Query<A> {
     pub(crate) fn note_nearest(&mut self, from: NodeId, now: Instant) {
         let nearest = self.lookup.as_ref().and_then(|lookup| lookup.results().next());
         if nearest.is_some_and(|nearest| nearest.id == from) {
-            self.effort.nearest_after = now.since(self.started);
+            self.stats.nearest_after = now.since(self.started);
         }
     }
 
-    /// A peer has taken or given records that were asked for at `sent`. `shows_pace`: the response time shows how fast
+    /// A peer has taken or given records that were asked for at `sent`. `is_transfer`: the response time shows how fast
     /// the peer is.
-    pub(crate) fn note_progress(&mut self, sent: Instant, now: Instant, shows_pace: bool) {
+    pub(crate) fn note_progress(&mut self, sent: Instant, now: Instant, is_transfer: bool) {
         self.progress = now;
-        if shows_pace && self.is_bulk() {
-            self.pace.add(sent, now.since(sent));
+        if is_transfer && self.is_bulk() {
+            self.transfer_times.add(sent, now.since(sent));
         }
     }
 
@@ -291,8 +291,8 @@ impl<A: Address> Query<A> {
     }
 
     /// Whether a peer that was asked to take or give records at `sent` is much slower than the others.
-    pub(crate) fn is_held_up(&self, sent: Instant, now: Instant) -> bool {
-        self.is_bulk() && self.pace.is_slow(sent, now)
+    pub(crate) fn is_straggler(&self, sent: Instant, now: Instant) -> bool {
+        self.is_bulk() && self.transfer_times.is_slow(sent, now)
     }
 
     pub(crate) fn on_failure(&mut self, id: NodeId) {
@@ -353,8 +353,8 @@ impl<A: Address> Query<A> {
     }
 
     /// Whether the application need not wait for the rest.
-    pub(crate) fn has_enough(&self) -> bool {
-        self.task.as_dyn().has_enough(self.lookup.as_ref())
+    pub(crate) fn has_quorum(&self) -> bool {
+        self.task.as_dyn().has_quorum(self.lookup.as_ref())
     }
 
     /// Whether most of the peers that were asked have answered. If not, the connection or the processor of this node is
@@ -372,16 +372,16 @@ impl<A: Address> Query<A> {
     }
 
     /// What it took until now.
-    fn effort(&self, now: Instant) -> QueryStats {
+    fn stats(&self, now: Instant) -> QueryStats {
         QueryStats {
             took: now.since(self.started),
             hops: self.hops(),
-            ..self.effort
+            ..self.stats
         }
     }
 
     /// Whether a peer has answered the lookup.
-    pub(crate) fn has_heard_from(&self, id: NodeId) -> bool {
+    pub(crate) fn has_response_from(&self, id: NodeId) -> bool {
         self.lookup.as_ref().is_some_and(|lookup| lookup.has_answered(id))
     }
 
@@ -394,9 +394,9 @@ impl<A: Address> Query<A> {
     pub(crate) fn event(&self, contacts: usize, now: Instant) -> Option<Event<A>> {
         let end = QueryEnd {
             query: self.id?,
-            stats: self.effort(now),
+            stats: self.stats(now),
             contacts,
-            error: match (&self.task, self.effort.requests) {
+            error: match (&self.task, self.stats.requests) {
                 (Task::Single(task), _) => task.error,
                 (_, 0) => QueryError::NoContacts,
                 (_, _) => QueryError::Unanswered,

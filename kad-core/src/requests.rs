@@ -24,7 +24,7 @@ pub(crate) struct PendingRequest<A> {
     pub(crate) query: Option<Handle>,
     /// The peers that named its address, unless that was proven.
     pub(crate) namers: Namers,
-    pub(crate) asked: Asked,
+    pub(crate) kind: RequestKind,
     /// When the core asked for it.
     pub(crate) created: Instant,
     /// When it was sent: `created`, or when the peer's host acknowledged it if it had to wait for the uplink.
@@ -112,7 +112,7 @@ impl<A> PendingRequest<A> {
 
 /// The request without its contents, to check the response against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum RequestKind {
     Ping,
     FindNode,
     FindValue(FindValue),
@@ -130,7 +130,7 @@ pub(crate) enum Asked {
     Fetch,
 }
 
-impl Asked {
+impl RequestKind {
     pub(crate) fn of(request: &Request) -> Self {
         match request {
             Request::Ping => Self::Ping,
@@ -158,7 +158,7 @@ impl Asked {
 
     /// Whether the response time shows how fast the peer is. That of an OFFER depends on the peers that it fetches
     /// from.
-    pub(crate) const fn shows_pace(&self) -> bool {
+    pub(crate) const fn is_transfer(&self) -> bool {
         matches!(self, Self::Store { .. } | Self::Compare { .. } | Self::Fetch)
     }
 

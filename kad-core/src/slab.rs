@@ -9,14 +9,14 @@ use alloc::vec::Vec;
 /// wrong value.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    places: Vec<Place<T>>,
+    entries: Vec<Entry<T>>,
     free: Vec<u32>,
     /// The generation of the next value. One count for all places, so that it outlives them.
     next: u32,
 }
 
 #[derive(Debug)]
-struct Place<T> {
+struct Entry<T> {
     generation: u32,
     value: Option<T>,
 }
@@ -24,18 +24,18 @@ struct Place<T> {
 /// Names a value of a [`Slab`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Handle {
-    pub(crate) place: u32,
+    pub(crate) index: u32,
     generation: u32,
 }
 
 impl Handle {
     pub(crate) const fn to_u64(self) -> u64 {
-        (self.generation as u64) << 32 | self.place as u64
+        (self.generation as u64) << 32 | self.index as u64
     }
 
     pub(crate) const fn from_u64(id: u64) -> Self {
         Self {
-            place: id as u32,
+            index: id as u32,
             generation: (id >> 32) as u32,
         }
     }
@@ -44,80 +44,80 @@ impl Handle {
 impl<T> Slab<T> {
     pub(crate) const fn new() -> Self {
         Self {
-            places: Vec::new(),
+            entries: Vec::new(),
             free: Vec::new(),
             next: 0,
         }
     }
 
     pub(crate) const fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.entries.len() - self.free.len()
     }
 
     pub(crate) fn insert(&mut self, value: T) -> Handle {
         let generation = self.next;
         self.next = generation.wrapping_add(1);
-        let entry = Place {
+        let entry = Entry {
             generation,
             value: Some(value),
         };
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.places[place as usize] = entry;
-                place
+        let index = match self.free.pop() {
+            Some(index) => {
+                self.entries[index as usize] = entry;
+                index
             }
             None => {
-                if self.places.len() == self.places.capacity() {
+                if self.entries.len() == self.entries.capacity() {
                     // A Vec begins with four, and a query alone takes some hundred bytes. Most nodes have one.
-                    self.places.reserve_exact((self.places.len() / 2).max(1));
+                    self.entries.reserve_exact((self.entries.len() / 2).max(1));
                 }
-                self.places.push(entry);
-                (self.places.len() - 1) as u32
+                self.entries.push(entry);
+                (self.entries.len() - 1) as u32
             }
         };
-        Handle { place, generation }
+        Handle { index, generation }
     }
 
     pub(crate) fn get_mut(&mut self, handle: Handle) -> Option<&mut T> {
-        let place = self.places.get_mut(handle.place as usize)?;
-        if place.generation == handle.generation {
-            place.value.as_mut()
+        let index = self.entries.get_mut(handle.index as usize)?;
+        if index.generation == handle.generation {
+            index.value.as_mut()
         } else {
             None
         }
     }
 
     pub(crate) fn remove(&mut self, handle: Handle) -> Option<T> {
-        let place = self.places.get_mut(handle.place as usize)?;
-        if place.generation != handle.generation {
+        let index = self.entries.get_mut(handle.index as usize)?;
+        if index.generation != handle.generation {
             return None;
         }
-        let value = place.value.take()?;
+        let value = index.value.take()?;
         if self.len() == 1 {
-            (self.places, self.free) = (Vec::new(), Vec::new());
+            (self.entries, self.free) = (Vec::new(), Vec::new());
         } else {
-            self.free.push(handle.place);
+            self.free.push(handle.index);
         }
         Some(value)
     }
 
     /// The handle of whatever is at a place now.
-    pub(crate) fn handle_at(&self, place: u32) -> Option<Handle> {
-        let entry = self.places.get(place as usize)?;
+    pub(crate) fn handle_at(&self, index: u32) -> Option<Handle> {
+        let entry = self.entries.get(index as usize)?;
         entry.value.as_ref().map(|_| Handle {
-            place,
+            index,
             generation: entry.generation,
         })
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.places.iter_mut().filter_map(|entry| entry.value.as_mut())
+        self.entries.iter_mut().filter_map(|entry| entry.value.as_mut())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        self.places.iter().enumerate().filter_map(|(place, entry)| {
+        self.entries.iter().enumerate().filter_map(|(index, entry)| {
             let handle = Handle {
-                place: place as u32,
+                index: index as u32,
                 generation: entry.generation,
             };
             entry.value.as_ref().map(|value| (handle, value))
@@ -135,7 +135,7 @@ mod tests {
         let first = slab.insert('a');
         assert_eq!(slab.remove(first), Some('a'));
         let second = slab.insert('b');
-        assert_eq!(second.place, first.place);
+        assert_eq!(second.index, first.index);
         assert_eq!(slab.get_mut(first), None);
         assert_eq!(slab.remove(first), None);
         assert_eq!(Handle::from_u64(second.to_u64()), second);
@@ -152,7 +152,7 @@ mod tests {
             assert_eq!(slab.remove(handle), Some(n));
         }
         assert_eq!(
-            (slab.len(), slab.places.capacity(), slab.free.capacity()),
+            (slab.len(), slab.entries.capacity(), slab.free.capacity()),
             (0, 0, 0)
         );
         let new: Vec<_> = (0..40).map(|n| slab.insert(100 + n)).collect();

@@ -31,36 +31,36 @@ impl Timers {
     }
 
     /// Sets or moves a deadline. `Instant::MAX` never comes.
-    pub(crate) fn set(&mut self, owner: Timer, at: Instant) {
-        self.clear(owner);
+    pub(crate) fn set(&mut self, timer: Timer, at: Instant) {
+        self.clear(timer);
         if at < Instant::MAX {
-            self.queue.insert((at, owner));
-            self.deadlines.insert(owner, at);
+            self.queue.insert((at, timer));
+            self.deadlines.insert(timer, at);
         }
     }
 
     /// Removes a deadline.
-    pub(crate) fn clear(&mut self, owner: Timer) {
-        if let Some(at) = self.deadlines.remove(&owner) {
-            self.queue.remove(&(at, owner));
+    pub(crate) fn clear(&mut self, timer: Timer) {
+        if let Some(at) = self.deadlines.remove(&timer) {
+            self.queue.remove(&(at, timer));
         }
     }
 
     /// Removes and returns the earliest deadline if it is not after `now`.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
-        let &(at, owner) = self.queue.first()?;
+        let &(at, timer) = self.queue.first()?;
         (at <= now).then(|| {
-            self.clear(owner);
-            owner
+            self.clear(timer);
+            timer
         })
     }
 
     /// Moves all deadlines that are not after `now` to just after it.
     pub(crate) fn postpone(&mut self, now: Instant) {
-        while let Some(&(at, owner)) = self.queue.first()
+        while let Some(&(at, timer)) = self.queue.first()
             && at <= now
         {
-            self.set(owner, now + Duration::from_micros(1));
+            self.set(timer, now + Duration::from_micros(1));
         }
     }
 }
@@ -90,7 +90,7 @@ mod tests {
             let mut timers = Timers::default();
             let mut model: BTreeMap<Timer, Instant> = BTreeMap::new();
             for (action, slot, at) in actions {
-                let owner = match slot {
+                let timer = match slot {
                     0 => Timer::Maintenance,
                     slot if slot % 2 == 0 => Timer::Request(slot / 2),
                     slot => Timer::Query(slot / 2),
@@ -98,17 +98,17 @@ mod tests {
                 let at = Instant::from_micros(at);
                 match action {
                     0 => {
-                        timers.set(owner, at);
-                        model.insert(owner, at);
+                        timers.set(timer, at);
+                        model.insert(timer, at);
                     }
                     1 => {
-                        timers.clear(owner);
-                        model.remove(&owner);
+                        timers.clear(timer);
+                        model.remove(&timer);
                     }
                     _ => {
-                        let due = model.iter().map(|(&owner, &due)| (due, owner)).min().filter(|&(due, _)| due <= at);
-                        prop_assert_eq!(timers.pop_due(at), due.map(|(_, owner)| owner));
-                        due.map(|(_, owner)| model.remove(&owner));
+                        let due = model.iter().map(|(&timer, &due)| (due, timer)).min().filter(|&(due, _)| due <= at);
+                        prop_assert_eq!(timers.pop_due(at), due.map(|(_, timer)| timer));
+                        due.map(|(_, timer)| model.remove(&timer));
                     }
                 }
                 prop_assert_eq!(timers.first(), model.values().min().copied());

@@ -21,18 +21,18 @@ impl WriteLimits {
         Self(BTreeMap::new())
     }
 
-    /// The number of versions that may be stored now: one more per `every`, up to `burst`. Zero for `every` is no
+    /// The number of versions that may be stored now: one more per `interval`, up to `burst`. Zero for `interval` is no
     /// limit.
-    pub(crate) fn room(&self, slot: &Slot, now: Instant, burst: usize, every: Duration) -> usize {
-        let full = TokenBucket::new(burst as u64, 1, every);
+    pub(crate) fn available(&self, slot: &Slot, now: Instant, burst: usize, interval: Duration) -> usize {
+        let full = TokenBucket::new(burst as u64, 1, interval);
         let available = self.0.get(slot).unwrap_or(&full).available(now);
         available.try_into().unwrap_or(usize::MAX)
     }
 
     /// A version was stored. Concurrent writes may exceed the limit; then the record waits for longer, by a second
     /// burst at most, because another peer may have replayed its whole history to a node that held none of it.
-    pub(crate) fn note(&mut self, slot: Slot, now: Instant, burst: usize, every: Duration) {
-        if every == Duration::ZERO {
+    pub(crate) fn record(&mut self, slot: Slot, now: Instant, burst: usize, interval: Duration) {
+        if interval == Duration::ZERO {
             return;
         }
         if self.0.len() >= MAX_LIMITED_RECORDS && !self.0.contains_key(&slot) {
@@ -46,7 +46,7 @@ impl WriteLimits {
                 first.map(|slot| self.0.remove(&slot));
             }
         }
-        let full = TokenBucket::new(burst as u64, 1, every);
+        let full = TokenBucket::new(burst as u64, 1, interval);
         self.0.entry(slot).or_insert(full).take(now, 1);
     }
 }
@@ -80,15 +80,15 @@ mod tests {
             let now = before + (state >> 33) % 1_800;
             tokens = 16_000.min(tokens + (now - before));
             before = now;
-            let room = write_limits.room(&slot(1), at(now), 16, SECOND);
-            assert_eq!(room as u64, tokens / 1_000, "after {now} ms");
-            if room > 0 {
-                write_limits.note(slot(1), at(now), 16, SECOND);
+            let available = write_limits.available(&slot(1), at(now), 16, SECOND);
+            assert_eq!(available as u64, tokens / 1_000, "after {now} ms");
+            if available > 0 {
+                write_limits.record(slot(1), at(now), 16, SECOND);
                 tokens -= 1_000;
             }
         }
         assert_eq!(
-            write_limits.room(&slot(2), at(before), 16, SECOND),
+            write_limits.available(&slot(2), at(before), 16, SECOND),
             16,
             "another slot"
         );
@@ -97,22 +97,22 @@ mod tests {
     #[test]
     fn versions_beyond_the_room_are_waited_for() {
         let mut write_limits = WriteLimits::new();
-        (0..25).for_each(|_| write_limits.note(slot(1), at(0), 16, SECOND));
-        assert_eq!(write_limits.room(&slot(1), at(9_000), 16, SECOND), 0);
-        assert_eq!(write_limits.room(&slot(1), at(10_000), 16, SECOND), 1);
+        (0..25).for_each(|_| write_limits.record(slot(1), at(0), 16, SECOND));
+        assert_eq!(write_limits.available(&slot(1), at(9_000), 16, SECOND), 0);
+        assert_eq!(write_limits.available(&slot(1), at(10_000), 16, SECOND), 1);
     }
 
     #[test]
     fn replaying_a_long_history_makes_its_owner_wait_for_a_burst_and_no_longer() {
         let mut write_limits = WriteLimits::new();
-        (0..1_000_000).for_each(|_| write_limits.note(slot(1), at(0), 16, SECOND));
-        assert_eq!(write_limits.room(&slot(1), at(16_000), 16, SECOND), 0);
-        assert_eq!(write_limits.room(&slot(1), at(17_000), 16, SECOND), 1);
-        assert_eq!(write_limits.room(&slot(1), at(32_000), 16, SECOND), 16);
+        (0..1_000_000).for_each(|_| write_limits.record(slot(1), at(0), 16, SECOND));
+        assert_eq!(write_limits.available(&slot(1), at(16_000), 16, SECOND), 0);
+        assert_eq!(write_limits.available(&slot(1), at(17_000), 16, SECOND), 1);
+        assert_eq!(write_limits.available(&slot(1), at(32_000), 16, SECOND), 16);
         for (n, burst) in [(2, 0), (3, 1), (4, usize::MAX)] {
-            write_limits.note(slot(n), at(0), burst, Duration::MAX);
+            write_limits.record(slot(n), at(0), burst, Duration::MAX);
             assert_eq!(
-                write_limits.room(&slot(n), at(0), burst, Duration::MAX),
+                write_limits.available(&slot(n), at(0), burst, Duration::MAX),
                 burst.saturating_sub(1)
             );
         }
@@ -121,25 +121,28 @@ mod tests {
     #[test]
     fn without_a_rate_there_is_no_limit_and_nothing_is_remembered() {
         let mut write_limits = WriteLimits::new();
-        (0..100).for_each(|_| write_limits.note(slot(1), at(0), 16, Duration::ZERO));
-        assert_eq!(write_limits.room(&slot(1), at(0), 16, Duration::ZERO), usize::MAX);
+        (0..100).for_each(|_| write_limits.record(slot(1), at(0), 16, Duration::ZERO));
+        assert_eq!(
+            write_limits.available(&slot(1), at(0), 16, Duration::ZERO),
+            usize::MAX
+        );
         assert!(write_limits.0.is_empty());
     }
 
     #[test]
     fn a_full_list_forgets_what_would_be_forgotten_first() {
         let mut write_limits = WriteLimits::new();
-        (0..20).for_each(|_| write_limits.note(slot(0), at(0), 16, SECOND));
+        (0..20).for_each(|_| write_limits.record(slot(0), at(0), 16, SECOND));
         for n in 1..=2 * MAX_LIMITED_RECORDS {
-            write_limits.note(slot(n), at(1), 16, SECOND);
+            write_limits.record(slot(n), at(1), 16, SECOND);
             assert!(write_limits.0.len() <= MAX_LIMITED_RECORDS);
         }
         assert_eq!(
-            write_limits.room(&slot(0), at(1), 16, SECOND),
+            write_limits.available(&slot(0), at(1), 16, SECOND),
             0,
             "the one that writes most"
         );
-        write_limits.note(slot(1), at(3_600_000), 16, SECOND);
+        write_limits.record(slot(1), at(3_600_000), 16, SECOND);
         assert_eq!(write_limits.0.len(), 1, "what is over takes no room");
     }
 }

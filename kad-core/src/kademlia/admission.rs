@@ -29,10 +29,10 @@ use super::Kademlia;
 use crate::{Address, Instant, Key, Kind, NetworkSize, NodeId, Now, Slot, StoreEntry, Verdict};
 
 /// A node is not near a key if 8 times k nodes are expected to be nearer.
-const FAR_PER_RESULT: u64 = 8;
+const NOT_NEAR_FACTOR: u64 = 8;
 
 /// And at least 64, because with a small k chance alone explains holders that far away.
-const FAR_AT_LEAST: u64 = 64;
+const NOT_NEAR_MIN_RANK: u64 = 64;
 
 /// New versions of one signed record that peers may store here in a burst: enough for a few concurrent writers with
 /// retries.
@@ -98,7 +98,7 @@ impl<A: Address> Kademlia<A> {
     fn is_nowhere_near(&mut self, key: Key, least: Option<NetworkSize>) -> bool {
         let own = self.local_id().distance(key);
         let k = self.config.k;
-        let far = FAR_PER_RESULT.saturating_mul(k as u64).max(FAR_AT_LEAST);
+        let far = NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK);
         if least.is_none_or(|network_size| network_size.rank(own) <= far) {
             return false;
         }
@@ -109,7 +109,7 @@ impl<A: Address> Kademlia<A> {
 
     fn room_for(&self, slot: &Slot, now: Instant) -> usize {
         let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
-        self.write_limits.room(slot, now, burst, every)
+        self.write_limits.available(slot, now, burst, every)
     }
 
     /// Counts the new versions that the store has accepted, in the order of the slots. Immutable values have one
@@ -118,13 +118,13 @@ impl<A: Address> Kademlia<A> {
         let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
         for (slot, verdict) in slots.iter().zip(judged) {
             if *verdict == Verdict::Stored && slot.kind != Kind::Immutable {
-                self.write_limits.note(*slot, now.monotonic, burst, every);
+                self.write_limits.record(*slot, now.monotonic, burst, every);
             }
         }
     }
 
     /// Counts the results of one STORE.
-    pub(super) fn tally(&mut self, verdicts: &[Verdict]) {
+    pub(super) fn count_verdicts(&mut self, verdicts: &[Verdict]) {
         for verdict in verdicts {
             if verdict.is_acknowledgement() {
                 self.stats.records_stored += 1;

@@ -19,17 +19,17 @@ use crate::{Address, AddressGroups, Contact, Now};
 /// Contacts of one host that are dialled at a time for one naming peer: people run a few nodes on one machine.
 const MAX_DIALS_PER_HOST: usize = 4;
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
-const MAX_DIALS_PER_SITE: usize = 16;
+const MAX_DIALS_PER_SUBNET: usize = 16;
 /// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which it is not dialled for one
 /// naming peer.
-const MAX_FALSE_PER_HOST: usize = 5;
+const MAX_FAILURES_PER_HOST: usize = 5;
 /// The same for one address group.
-const MAX_FALSE_PER_SITE: usize = 20;
+const MAX_FAILURES_PER_SUBNET: usize = 20;
 
 /// One of the groups of an address.
 type Group = fn(&AddressGroups) -> u64;
 const HOST: Group = |groups| groups.host;
-const SITE: Group = |groups| groups.narrow;
+const SUBNET: Group = |groups| groups.narrow;
 
 /// Whether a contact may be dialled, from the best to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,18 +73,18 @@ impl<A: Address> Kademlia<A> {
             });
             unproven.count()
         };
-        let falsehoods = |group| {
+        let failures = |group| {
             let is_named = |namers: Namers| namer.is_some_and(|namer| namers.includes(namer));
             let down = self.liveness.iter(now.monotonic);
-            let is_false = |&(address, liveness): &(&A, &Liveness)| match liveness {
+            let has_failed = |&(address, liveness): &(&A, &Liveness)| match liveness {
                 Liveness::Down { named_by } => is_named(*named_by) && is_at(address, group),
                 Liveness::Suspect => false,
             };
-            down.filter(is_false).count()
+            down.filter(has_failed).count()
         };
-        if falsehoods(HOST) >= MAX_FALSE_PER_HOST || falsehoods(SITE) >= MAX_FALSE_PER_SITE {
+        if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(SUBNET) >= MAX_FAILURES_PER_SUBNET {
             Dial::Never
-        } else if dials(HOST, false) >= MAX_DIALS_PER_HOST || dials(SITE, true) >= MAX_DIALS_PER_SITE {
+        } else if dials(HOST, false) >= MAX_DIALS_PER_HOST || dials(SUBNET, true) >= MAX_DIALS_PER_SUBNET {
             Dial::Later
         } else {
             Dial::Now
@@ -127,14 +127,14 @@ mod tests {
     }
 
     /// A state machine running a lookup, whose only known peer has returned these contacts.
-    fn told(liars: Vec<Contact<SocketAddr>>) -> (Kademlia<SocketAddr>, Outbox<SocketAddr>) {
-        told_by(contact(1 << 20, ([203, 0, 113, 1], 4000)), liars)
+    fn answered(liars: Vec<Contact<SocketAddr>>) -> (Kademlia<SocketAddr>, Outbox<SocketAddr>) {
+        answered_by(contact(1 << 20, ([203, 0, 113, 1], 4000)), liars)
     }
 
-    fn told_by<A: Address>(teller: Contact<A>, liars: Vec<Contact<A>>) -> (Kademlia<A>, Outbox<A>) {
+    fn answered_by<A: Address>(referrer: Contact<A>, liars: Vec<Contact<A>>) -> (Kademlia<A>, Outbox<A>) {
         let mut machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, now(0));
         let mut out = Outbox::new();
-        let contacts = vec![teller];
+        let contacts = vec![referrer];
         machine.query(now(0), Command::Bootstrap { contacts }, &mut out);
         let Some(Output::Request { id, .. }) = out.pop() else {
             panic!("nobody is asked")
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn an_answer_cannot_aim_a_node_at_a_host() {
         let liars = (1..=30).map(|n| contact(n, (VICTIM, 2000 + n as u16))).collect();
-        let (mut machine, mut out) = told(liars);
+        let (mut machine, mut out) = answered(liars);
         let mut all = 0;
         for round in 1..50 {
             let dials = dialled(&mut out);
@@ -189,7 +189,7 @@ mod tests {
             }
         }
         assert!(
-            (1..=MAX_FALSE_PER_HOST + MAX_DIALS_PER_HOST).contains(&all),
+            (1..=MAX_FAILURES_PER_HOST + MAX_DIALS_PER_HOST).contains(&all),
             "{all} dials"
         );
         assert!(machine.stats().dials_limited >= 20);
@@ -247,7 +247,8 @@ mod tests {
     fn a_victim_that_is_named_second_is_dialled_as_rarely_as_one_that_is_named_first() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liars = (1..=30).map(|n| Contact::new(id(n), both(n, n as u8, 2000 + n as u16)));
-        let (mut machine, mut out) = told_by(Contact::new(id(1 << 20), both(200, 200, 1)), liars.collect());
+        let (mut machine, mut out) =
+            answered_by(Contact::new(id(1 << 20), both(200, 200, 1)), liars.collect());
         let mut all = 0;
         for round in 1..50 {
             let mut dials = Vec::new();
@@ -265,7 +266,7 @@ mod tests {
                 machine.handle(now(round), Input::Failure { id, failure }, &mut out);
             }
         }
-        let most = MAX_FALSE_PER_HOST + MAX_DIALS_PER_HOST;
+        let most = MAX_FAILURES_PER_HOST + MAX_DIALS_PER_HOST;
         assert!((1..=most).contains(&all), "{all} dials");
         assert!(machine.stats().dials_limited >= 20);
     }
@@ -275,7 +276,7 @@ mod tests {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let liar = Contact::new(id(1), both(1, 1, 2001));
         let (mut machine, mut out) =
-            told_by(Contact::new(id(1 << 20), both(200, 200, 1)), vec![liar.clone()]);
+            answered_by(Contact::new(id(1 << 20), both(200, 200, 1)), vec![liar.clone()]);
         let asked = out.iter().find_map(|output| match output {
             Output::Request { id, to, .. } if to.id == liar.id => Some(*id),
             _ => None,
@@ -310,8 +311,8 @@ mod tests {
     fn of_many_nodes_on_one_public_host_all_are_asked_a_few_at_a_time() {
         let id = |n: u64| NodeId::from_limbs([n << 32, 0, 0, 0]);
         let there = (1..=20).map(|n| Contact::new(id(n), SocketAddr::from((VICTIM, 2000 + n as u16))));
-        let teller = Contact::new(id(1 << 20), SocketAddr::from(([203, 0, 113, 1], 4000)));
-        let (mut machine, mut out) = told_by(teller, there.collect());
+        let referrer = Contact::new(id(1 << 20), SocketAddr::from(([203, 0, 113, 1], 4000)));
+        let (mut machine, mut out) = answered_by(referrer, there.collect());
         let mut asked = alloc::collections::BTreeSet::new();
         for round in 1..50 {
             let mut requests = Vec::new();
@@ -344,7 +345,7 @@ mod tests {
     fn two_lookups_find_all_of_one_host(late: Duration) {
         let there = |n: u16| contact(n.into(), (VICTIM, 2000 + n));
         let there: Vec<_> = (1..=20).map(there).collect();
-        let (mut machine, mut out) = told(Vec::new());
+        let (mut machine, mut out) = answered(Vec::new());
         let mut at = now(10);
         for query in [2, 3] {
             let target = Key::from_limbs([query << 60, 0, 0, 0]);
@@ -412,7 +413,7 @@ mod tests {
         let liars = (1..=30)
             .map(|n| contact(n, ([10, 0, 0, 1], 2000 + n as u16)))
             .collect();
-        let (machine, _) = told(liars);
+        let (machine, _) = answered(liars);
         assert_eq!(machine.stats().dials_limited, 0);
     }
 }

@@ -14,9 +14,9 @@ const SEEDS_PER_RESULT: usize = 2;
 /// Requests in flight on the way to the holders of a record that is being published. With two, and a hedge for each
 /// late one, a lookup takes half as many requests as with alpha and hardly more time (`publish` in
 /// `docs/simulation-results.md`).
-pub(super) const FAR_OF_WRITES: usize = 2;
+pub(super) const WRITE_PARALLELISM: usize = 2;
 /// The same for upkeep: refreshing buckets and republishing records.
-pub(super) const FAR_OF_UPKEEP: usize = 1;
+pub(super) const MAINTENANCE_PARALLELISM: usize = 1;
 
 impl<A: Address> Kademlia<A> {
     /// A lookup that starts from the contacts given and then from the nearest ones of the table.
@@ -120,22 +120,28 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// A lookup for upkeep, which may take longer and costs fewer requests.
-    pub(super) fn upkeep_lookup(&mut self, now: Now, target: Key, results: usize) -> Lookup<A> {
-        self.lookup_of(now, target, (FAR_OF_UPKEEP, results), results, Vec::new())
-            .without_path_check()
+    pub(super) fn maintenance_lookup(&mut self, now: Now, target: Key, results: usize) -> Lookup<A> {
+        self.lookup_of(
+            now,
+            target,
+            (MAINTENANCE_PARALLELISM, results),
+            results,
+            Vec::new(),
+        )
+        .without_path_check()
     }
 
     pub(super) fn bucket_lookup(&mut self, now: Now, bucket: u32) -> Lookup<A> {
         self.stats.refreshes += 1;
         let target = self.local_id().to_key().at(self.rng.distance_in_bucket(bucket));
-        self.lookup(now, target, (FAR_OF_UPKEEP, self.config.k), Vec::new())
+        self.lookup(now, target, (MAINTENANCE_PARALLELISM, self.config.k), Vec::new())
             .without_path_check()
     }
 
     /// A lookup of a random key has ended: its result may be a sample of the size of the network.
     pub(super) fn take_sample(&mut self, now: Now, lookup: &Lookup<A>) {
         let target = lookup.target();
-        if !Samples::is_one(self.local_id(), target) {
+        if !Samples::is_sample(self.local_id(), target) {
             return;
         }
         if let Some((before, farthest)) = lookup.results().enumerate().last() {

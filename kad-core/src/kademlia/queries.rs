@@ -3,14 +3,14 @@
 use alloc::vec::Vec;
 
 use super::dial_limits::Dial;
-use super::lookups::{FAR_OF_UPKEEP, FAR_OF_WRITES};
-use super::republish::{MAX_BYTES_OF_BULK, OFFERED_FROM, OFFERED_FROM_AGAIN};
+use super::lookups::{MAINTENANCE_PARALLELISM, WRITE_PARALLELISM};
+use super::republish::{MAX_BULK_BYTES, OFFER_THRESHOLD, REPUBLISH_OFFER_THRESHOLD};
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
 use crate::lookup::Lookup;
 use crate::query::{
-    Bootstrap, FindNode, FindValueTask, Pace, Publish, Query, QueryAction, SingleRequest, StoreReason,
-    StoreTask, Task,
+    Bootstrap, FindNode, FindValueTask, Publish, Query, QueryAction, SingleRequest, StoreReason, StoreTask,
+    Task, TransferTimes,
 };
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
@@ -22,17 +22,17 @@ use crate::{
 };
 
 /// How often a query that moves many records checks for slow peers.
-const PACE_CHECK: Duration = Duration::from_secs(1);
+const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
-const DIAL_CHECK: Duration = Duration::from_millis(100);
+const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<A: Address> Kademlia<A> {
     pub(super) fn on_command(&mut self, now: Now, id: QueryId, command: Command<A>, out: &mut Outbox<A>) {
         if self
             .queries
             .iter()
-            .filter(|(_, query)| query.id.is_some() && !query.released)
+            .filter(|(_, query)| query.id.is_some() && !query.is_reported)
             .count()
             >= self.config.max_queries
         {
@@ -86,7 +86,7 @@ impl<A: Address> Kademlia<A> {
                 pin,
                 enough,
             } => {
-                let lookup = self.holders_lookup(now, &record, FAR_OF_WRITES.min(self.config.alpha));
+                let lookup = self.holders_lookup(now, &record, WRITE_PARALLELISM.min(self.config.alpha));
                 (
                     self.store_task(record, expected, StoreReason::Publish { pin }, enough),
                     Some(lookup),
@@ -94,7 +94,7 @@ impl<A: Address> Kademlia<A> {
             }
             Command::StoreMany { mut records, pin } => {
                 records.truncate(MAX_BULK);
-                let policy = self.policy(MAX_BYTES_OF_BULK, OFFERED_FROM);
+                let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
                 let first = records.first().map_or_else(Key::default, Record::key);
                 let (region, lookup) = self.bulk_lookup(now, first);
                 (
@@ -129,7 +129,7 @@ impl<A: Address> Kademlia<A> {
         let found = self
             .queries
             .iter()
-            .find(|(_, query)| query.id == Some(id) && !query.released)
+            .find(|(_, query)| query.id == Some(id) && !query.is_reported)
             .map(|(handle, _)| handle);
         if let Some(handle) = found
             && let Some(query) = self.end(now, handle, out)
@@ -138,15 +138,15 @@ impl<A: Address> Kademlia<A> {
         }
     }
 
-    pub(super) fn on_query_timer(&mut self, now: Now, place: u32, out: &mut Outbox<A>) {
-        let Some(handle) = self.queries.handle_at(place) else {
+    pub(super) fn on_query_timer(&mut self, now: Now, index: u32, out: &mut Outbox<A>) {
+        let Some(handle) = self.queries.handle_at(index) else {
             return;
         };
         self.replace_slow(now, handle, out);
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        if matches!(query.task, Task::TakeOffer(_)) && query.started + OFFER_TIMEOUT <= now.monotonic {
+        if matches!(query.task, Task::IncomingOffer(_)) && query.started + OFFER_TIMEOUT <= now.monotonic {
             return self.finish(now, handle, out);
         }
         if query.progress + QUERY_TIMEOUT <= now.monotonic {
@@ -156,7 +156,7 @@ impl<A: Address> Kademlia<A> {
                 request.is_some_and(|request| request.state == RequestState::Sending)
             };
             if !query.requests.iter().any(&mut is_sending) {
-                query.effort.timed_out = true;
+                query.stats.timed_out = true;
                 return self.finish(now, handle, out);
             }
             // Requests that wait for the uplink have their own deadline.
@@ -180,11 +180,11 @@ impl<A: Address> Kademlia<A> {
         let end = query.progress + QUERY_TIMEOUT;
         let next = match query.task {
             // The peer that sent the OFFER waits for no longer.
-            Task::TakeOffer(_) => query.started + OFFER_TIMEOUT,
-            _ if query.is_bulk() => end.min(now.monotonic + PACE_CHECK),
+            Task::IncomingOffer(_) => query.started + OFFER_TIMEOUT,
+            _ if query.is_bulk() => end.min(now.monotonic + STRAGGLER_CHECK_INTERVAL),
             _ => end,
         };
-        self.timers.set(Timer::Query(handle.place), next);
+        self.timers.set(Timer::Query(handle.index), next);
     }
 
     /// Abandons requests to peers that take ten times as long as the others to take or give records. The next nearest
@@ -200,7 +200,7 @@ impl<A: Address> Kademlia<A> {
         let is_slow = |request: &Handle| {
             let request = requests.get_mut(*request);
             request.is_some_and(|request| {
-                request.asked.shows_pace() && query.is_held_up(request.created, now.monotonic)
+                request.kind.is_transfer() && query.is_straggler(request.created, now.monotonic)
             })
         };
         let slow: Vec<Handle> = query.requests.iter().copied().filter(is_slow).collect();
@@ -211,7 +211,7 @@ impl<A: Address> Kademlia<A> {
 
     /// Stores a record of this node at the k nearest nodes again.
     pub(super) fn replicate(&mut self, now: Now, record: Record, out: &mut Outbox<A>) {
-        let lookup = self.holders_lookup(now, &record, FAR_OF_UPKEEP);
+        let lookup = self.holders_lookup(now, &record, MAINTENANCE_PARALLELISM);
         let task = self.store_task(record, None, StoreReason::Replicate, usize::MAX);
         self.stats.replications += 1;
         self.start(now, None, task, Some(lookup), out);
@@ -223,20 +223,20 @@ impl<A: Address> Kademlia<A> {
         let lookup = match self.edge() {
             Some(edge) if edge > 0 && bucket >= edge => {
                 self.stats.refreshes += 1;
-                self.own_lookup(now, FAR_OF_UPKEEP, Vec::new())
+                self.own_lookup(now, MAINTENANCE_PARALLELISM, Vec::new())
             }
             _ => self.bucket_lookup(now, bucket),
         };
-        let task = Task::FindNode(FindNode::for_upkeep());
+        let task = Task::FindNode(FindNode::for_maintenance());
         self.start(now, None, task, Some(lookup), out);
     }
 
     fn store_task(&self, record: Record, expected: Option<u64>, role: StoreReason, enough: usize) -> Task<A> {
-        let offered_from = match role {
-            StoreReason::Replicate => OFFERED_FROM_AGAIN,
-            StoreReason::Publish { .. } | StoreReason::Repair => OFFERED_FROM,
+        let offer_threshold = match role {
+            StoreReason::Replicate => REPUBLISH_OFFER_THRESHOLD,
+            StoreReason::Publish { .. } | StoreReason::Repair => OFFER_THRESHOLD,
         };
-        let policy = self.policy(usize::MAX, offered_from);
+        let policy = self.policy(usize::MAX, offer_threshold);
         let region = self.region(record.key(), record.replicas().of(self.config.k));
         Task::Store(StoreTask::new(record, expected, role, &policy, enough, region))
     }
@@ -249,14 +249,14 @@ impl<A: Address> Kademlia<A> {
         lookup: Option<Lookup<A>>,
         out: &mut Outbox<A>,
     ) {
-        let (started, effort, requests) = (now.monotonic, QueryStats::default(), Vec::new());
+        let (started, stats, requests) = (now.monotonic, QueryStats::default(), Vec::new());
         let handle = self.queries.insert(Query {
             id,
-            released: false,
+            is_reported: false,
             started,
             progress: started,
-            pace: Pace::default(),
-            effort,
+            transfer_times: TransferTimes::default(),
+            stats,
             requests,
             lookup,
             task,
@@ -328,7 +328,7 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         // A peer that has answered this lookup has proven its address.
-        let dial = match query.has_heard_from(contact.id) {
+        let dial = match query.has_response_from(contact.id) {
             true => Dial::Now,
             false => {
                 let namers = query.namers(contact.id);
@@ -339,7 +339,7 @@ impl<A: Address> Kademlia<A> {
             let request = self.send(now, contact, request, Some(handle), out);
             if let Some(query) = self.queries.get_mut(handle) {
                 query.requests.push(request);
-                query.effort.requests += 1;
+                query.stats.requests += 1;
             }
             return;
         }
@@ -348,7 +348,7 @@ impl<A: Address> Kademlia<A> {
         };
         if dial == Dial::Later && query.defer(contact.id) {
             self.timers
-                .set(Timer::Query(handle.place), now.monotonic + DIAL_CHECK);
+                .set(Timer::Query(handle.index), now.monotonic + DIAL_RETRY_DELAY);
         } else {
             self.stats.dials_limited += 1;
             query.explain(QueryError::NotAsked);
@@ -408,7 +408,7 @@ impl<A: Address> Kademlia<A> {
             return;
         };
         self.after_end(now, &query, out);
-        match (query.released, query.event(self.table.len(), now.monotonic)) {
+        match (query.is_reported, query.event(self.table.len(), now.monotonic)) {
             (false, Some(event)) => out.push(Output::Event(event)),
             (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
                 out.push(Output::Event(Event::Placed(finished)));
@@ -424,13 +424,13 @@ impl<A: Address> Kademlia<A> {
         let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        if query.released || !query.has_enough() {
+        if query.is_reported || !query.has_quorum() {
             return;
         }
         let Some(event) = query.event(contacts, now.monotonic) else {
             return;
         };
-        query.released = true;
+        query.is_reported = true;
         out.push(Output::Event(event));
         if self.queries.len() > self.config.max_queries.saturating_mul(2) {
             self.finish(now, handle, out);
@@ -440,7 +440,7 @@ impl<A: Address> Kademlia<A> {
     /// Removes a query and ends its requests.
     fn end(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) -> Option<Query<A>> {
         let query = self.queries.remove(handle)?;
-        self.timers.clear(Timer::Query(handle.place));
+        self.timers.clear(Timer::Query(handle.index));
         for &request in &query.requests {
             self.release_request(now, request, out);
         }
@@ -462,14 +462,14 @@ impl<A: Address> Kademlia<A> {
                     self.scan_due(now, out);
                 }
             }
-            Task::Store(task) if task.role() == StoreReason::Replicate => {
+            Task::Store(task) if task.reason() == StoreReason::Replicate => {
                 self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
                 // Records that are still due wait for the next scan, or they would be sent again at once.
-                self.maintenance.more_due &= task.is_noted();
+                self.maintenance.more_due &= task.is_stored_locally();
                 self.scan_due(now, out);
             }
             Task::FindNode(_) if query.id.is_none() => {
-                if let Some(lookup) = query.lookup.as_ref().filter(|_| !query.effort.timed_out) {
+                if let Some(lookup) = query.lookup.as_ref().filter(|_| !query.stats.timed_out) {
                     self.take_sample(now, lookup);
                 }
                 self.maintenance.refreshing = false;
@@ -481,7 +481,7 @@ impl<A: Address> Kademlia<A> {
                 }
             }
             Task::AntiEntropy(task) => self.on_records_compared(task, query.id.is_none()),
-            Task::TakeOffer(task) => self.answer_offer(task, out),
+            Task::IncomingOffer(task) => self.answer_offer(task, out),
             Task::FindNode(_) | Task::Store(_) | Task::Bootstrap(_) | Task::Single(_) => {}
         }
     }

@@ -17,7 +17,7 @@ use alloc::vec::Vec;
 
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
-use crate::query::{AntiEntropy, Direction, Task, Visit};
+use crate::query::{AntiEntropy, Assignment, Direction, Task};
 use crate::summary::{MAX_PREFIX_BITS, PARTS};
 use crate::{
     Address, Contact, Duration, Key, NodeId, Now, Outbox, Prefix, Record, ReplicaClass, Segment, StoreEntry,
@@ -29,13 +29,13 @@ const REPAIR_PEERS: usize = 3;
 
 /// A repair of this age is replaced by the next one, which draws other peers and fetches the rest. Peers that send one
 /// useless record every few seconds could otherwise keep it running for seven hours.
-const LONGEST_REPAIR: Duration = Duration::from_secs(600);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A record that this node holds without being responsible for it is compared with one of the 3 nearest nodes.
-const ASKED_OF_NEAREST: usize = 3;
+const STRAY_CANDIDATES: usize = 3;
 
 /// Random points of each part for which the new holder is determined: it may differ within the part.
-const POINTS_OF_PART: usize = 2;
+const HANDOFF_SAMPLES: usize = 2;
 
 impl<A: Address> Kademlia<A> {
     /// Starts to compare the records of this node with other holders.
@@ -43,7 +43,7 @@ impl<A: Address> Kademlia<A> {
         let overdue = self.queries.iter().find_map(|(handle, query)| {
             let is_repair =
                 matches!(&query.task, Task::AntiEntropy(task) if task.direction() == Direction::Pull);
-            (is_repair && query.started + LONGEST_REPAIR <= now.monotonic).then_some(handle)
+            (is_repair && query.started + REPAIR_TIMEOUT <= now.monotonic).then_some(handle)
         });
         if let Some(overdue) = overdue {
             self.finish(now, overdue, out);
@@ -81,7 +81,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// The fewest peers that together should hold all records of these segments, without those visited before.
-    fn round(&mut self, segments: &[Segment], visited: &mut BTreeSet<NodeId>) -> Vec<Visit<A>> {
+    fn round(&mut self, segments: &[Segment], visited: &mut BTreeSet<NodeId>) -> Vec<Assignment<A>> {
         let mut left: Vec<(Segment, Vec<Contact<A>>)> = Vec::with_capacity(segments.len());
         for &segment in segments {
             let point = self.point_in(segment.prefix);
@@ -117,11 +117,11 @@ impl<A: Address> Kademlia<A> {
     /// Sends the records of a node that leaves to their new holders: in each part the node that becomes the last of the
     /// k nearest.
     pub(super) fn handoff(&mut self) -> AntiEntropy<A> {
-        let mut heirs: BTreeMap<NodeId, Visit<A>> = BTreeMap::new();
+        let mut heirs: BTreeMap<NodeId, Assignment<A>> = BTreeMap::new();
         for segment in self.responsibilities() {
             let replicas = segment.replicas.of(self.config.k);
             let parts = segment.parts().unwrap_or([segment; PARTS]);
-            for part in parts.into_iter().flat_map(|part| [part; POINTS_OF_PART]) {
+            for part in parts.into_iter().flat_map(|part| [part; HANDOFF_SAMPLES]) {
                 let point = self.point_in(part.prefix);
                 // With fewer nodes than replicas each one has all records.
                 if let Some(heir) = self.nearest(point, replicas).into_iter().nth(replicas - 1) {
@@ -145,17 +145,17 @@ impl<A: Address> Kademlia<A> {
             None if self.client_mode => Vec::new(),
             _ => self.responsibilities(),
         };
-        let is_ours = |record: &Record| segments.iter().any(|segment| segment.contains(record));
-        let (mut noted, mut visits): (Vec<Record>, BTreeMap<NodeId, Visit<A>>) =
+        let is_holder_locally = |record: &Record| segments.iter().any(|segment| segment.contains(record));
+        let (mut noted, mut visits): (Vec<Record>, BTreeMap<NodeId, Assignment<A>>) =
             (Vec::new(), BTreeMap::new());
         for record in records {
-            if !is_ours(&record) {
+            if !is_holder_locally(&record) {
                 if self.maintenance.handing {
                     // Still due, and found again by the next scan.
                     self.maintenance.more_due = false;
                     continue;
                 }
-                let nearest = self.nearest(record.key(), ASKED_OF_NEAREST);
+                let nearest = self.nearest(record.key(), STRAY_CANDIDATES);
                 let chosen = self.rng.next_u64() as usize % nearest.len().max(1);
                 if let Some(holder) = nearest.into_iter().nth(chosen) {
                     let segment = Segment {
@@ -184,7 +184,7 @@ impl<A: Address> Kademlia<A> {
             let task = AntiEntropy::new(Direction::Push, vec![visits], true);
             self.start(now, None, Task::AntiEntropy(task), None, out);
         }
-        let (ours, strays): (Vec<_>, Vec<_>) = noted.into_iter().partition(is_ours);
+        let (ours, strays): (Vec<_>, Vec<_>) = noted.into_iter().partition(is_holder_locally);
         for (records, interval) in [
             (ours, self.config.stray_check()),
             (strays, self.config.stray_recheck()),
@@ -203,11 +203,11 @@ impl<A: Address> Kademlia<A> {
             Direction::Pull => {
                 self.maintenance.repairing = false;
                 self.maintenance.has_repaired |= task.is_useful();
-                self.stats.records_pulled += task.moved();
+                self.stats.records_pulled += task.transferred();
             }
             Direction::Push => {
                 self.maintenance.handing &= !own;
-                self.stats.records_pushed += task.moved();
+                self.stats.records_pushed += task.transferred();
             }
         }
     }

@@ -7,7 +7,7 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::lookups::FAR_OF_WRITES;
+use super::lookups::WRITE_PARALLELISM;
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
 use crate::lookup::Lookup;
@@ -23,48 +23,48 @@ use crate::{
 
 /// Bits that the target of the lookup of a region shares with the key, beyond those of the region: enough for a network
 /// that is sixteen times as large as estimated.
-const NEAR_BITS: u8 = 4;
+const EXTRA_PREFIX_BITS: u8 = 4;
 
 /// A signed record that its owner does not renew, or that all peers refuse, is stored again after this part of the
 /// interval at least, three hours by default.
-const LEAST_OF_ENDING: u32 = 8;
+const EXPIRING_DIVISOR: u32 = 8;
 
 /// Records of a region are published early if they are due within a quarter of the interval, or of the remaining
 /// lifetime of the record that is due.
-const AHEAD: u32 = 4;
+const EARLY_DIVISOR: u32 = 4;
 
 /// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
 /// another is acknowledged.
-const MAX_BYTES_OF_REGION: usize = 2 * MAX_RECORD_BYTES;
+const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
 /// The same where the application waits: 100 Mbit/s with round trips of 80 ms.
-pub(super) const MAX_BYTES_OF_BULK: usize = 1 << 20;
+pub(super) const MAX_BULK_BYTES: usize = 1 << 20;
 
 /// Published immutable values of at least this many bytes are offered before they are sent: two more round trips take
 /// less time than 20 copies over an uplink of 10 Mbit/s.
-pub(super) const OFFERED_FROM: usize = 4096;
+pub(super) const OFFER_THRESHOLD: usize = 4096;
 
 /// The same when they are published again: nearly all holders have them, and an offer takes some 50 bytes.
-pub(super) const OFFERED_FROM_AGAIN: usize = 128;
+pub(super) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
 
 /// A record that too few peers have accepted is stored again after this time.
-const SOON: Duration = Duration::from_secs(600);
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The shortest time until an own record is stored again, however soon it expires: a lookup and its STOREs take some
 /// seconds.
-const LEAST: Duration = Duration::from_secs(5);
+const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
 
 impl<A: Address> Kademlia<A> {
     /// Republishes the region of a record, unless that is under way or [`MAX_REPUBLISHED_REGIONS`]
     /// regions are. One place is kept free for records that expire soon.
     pub(super) fn republish(&mut self, now: Now, record: Record, out: &mut Outbox<A>) {
-        let (key, places) = (record.key(), MAX_REPUBLISHED_REGIONS);
-        let is_full = |places| self.maintenance.replicating >= places;
-        if is_full(places) {
+        let (key, indexes) = (record.key(), MAX_REPUBLISHED_REGIONS);
+        let is_full = |indexes| self.maintenance.replicating >= indexes;
+        if is_full(indexes) {
             return;
         }
-        if self.is_republishing(key) || is_full((places - 1).max(1)) {
-            if record.expiry() <= now.unix + 2 * SOON && !self.is_replicating(key) {
+        if self.is_republishing(key) || is_full((indexes - 1).max(1)) {
+            if record.expiry() <= now.unix + 2 * RETRY_DELAY && !self.is_replicating(key) {
                 self.maintenance.replicating += 1;
                 self.replicate(now, record, out);
             }
@@ -74,11 +74,11 @@ impl<A: Address> Kademlia<A> {
         let left = Duration::from_secs(record.expiry().secs_since(now.unix));
         let due = DueRegion {
             prefix: region,
-            by: now.unix + self.config.republish.min(left) / AHEAD,
+            by: now.unix + self.config.republish.min(left) / EARLY_DIVISOR,
             or_from: self.config.latest_due(now.unix),
             now: now.unix,
         };
-        let policy = self.policy(MAX_BYTES_OF_REGION, OFFERED_FROM_AGAIN);
+        let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
         self.maintenance.replicating += 1;
         let lookup = self.region_lookup(now, key, region);
         let task = Task::Publish(Publish::due(due, policy));
@@ -90,7 +90,7 @@ impl<A: Address> Kademlia<A> {
     fn region_lookup(&mut self, now: Now, key: Key, region: Prefix) -> Lookup<A> {
         let point = self.point_near(key, region);
         let results = self.config.k.saturating_mul(2);
-        self.upkeep_lookup(now, point, results)
+        self.maintenance_lookup(now, point, results)
     }
 
     /// The region of a key, and the same lookup for an application that waits.
@@ -98,7 +98,7 @@ impl<A: Address> Kademlia<A> {
         let region = self.region_of(key);
         let point = self.point_near(key, region);
         let (far, results) = (
-            FAR_OF_WRITES.min(self.config.alpha),
+            WRITE_PARALLELISM.min(self.config.alpha),
             self.config.k.saturating_mul(2),
         );
         let lookup = self.lookup_of(now, point, (far, results), results, Vec::new());
@@ -110,19 +110,19 @@ impl<A: Address> Kademlia<A> {
     fn point_near(&mut self, key: Key, region: Prefix) -> Key {
         self.point_in(Prefix::new(
             key.to_limbs()[0],
-            region.len().saturating_add(NEAR_BITS),
+            region.len().saturating_add(EXTRA_PREFIX_BITS),
         ))
     }
 
     /// Parameters for the placement of records.
-    pub(super) fn policy(&self, bytes_in_flight: usize, offered_from: usize) -> PlacementPolicy {
+    pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
             me: self.holder(),
             network_size: self.network_size_for_defence(),
             bytes_in_flight,
-            offered_from,
-            enough: self.config.write_quorum(),
+            offer_threshold,
+            quorum: self.config.write_quorum(),
         }
     }
 
@@ -139,7 +139,7 @@ impl<A: Address> Kademlia<A> {
     /// Whether a record is being republished alone.
     fn is_replicating(&self, key: Key) -> bool {
         self.queries.iter().any(|(_, query)| match &query.task {
-            Task::Store(task) => task.role() == StoreReason::Replicate && task.key() == key,
+            Task::Store(task) => task.reason() == StoreReason::Replicate && task.key() == key,
             _ => false,
         })
     }
@@ -157,7 +157,7 @@ impl<A: Address> Kademlia<A> {
         self.stats.sweeps += 1;
         self.stats.records_swept += done.records;
         self.stats.late_by = done.late_by;
-        for record in &done.ending {
+        for record in &done.expiring {
             out.push(Output::Event(Event::RepublishDue(record.clone())));
         }
         // The others are due again soon.
@@ -172,8 +172,8 @@ impl<A: Address> Kademlia<A> {
             self.maintenance.replicating += 1;
             self.replicate(now, record.clone(), out);
         }
-        if done.is_refused {
-            self.maintenance.put_off_scan(now.monotonic, SOON);
+        if done.has_store_failed {
+            self.maintenance.postpone_scan(now.monotonic, RETRY_DELAY);
         }
         // Records that are still due wait for the next scan, or they would be sent again at once.
         self.maintenance.more_due &= done.records > 0 || !done.alone.is_empty();
@@ -193,7 +193,7 @@ impl<A: Address> Kademlia<A> {
         };
         let read = Read::Quorum(self.config.read_quorum());
         let task = FindValueTask::new(ask, read, self.region(key, self.config.k));
-        let lookup = self.upkeep_lookup(now, key, self.config.k);
+        let lookup = self.maintenance_lookup(now, key, self.config.k);
         self.start(now, None, Task::FindValue(task), Some(lookup), out);
     }
 
@@ -212,11 +212,11 @@ impl<A: Address> Kademlia<A> {
         let wait = match again {
             NextRepublish::Normal => usual.min(half),
             // Halves of the remaining lifetime would become ever shorter.
-            NextRepublish::Expiring => usual.min(half).max(usual / LEAST_OF_ENDING),
-            NextRepublish::Refused => half.min(usual / LEAST_OF_ENDING),
-            NextRepublish::Retry => half.min(SOON),
+            NextRepublish::Expiring => usual.min(half).max(usual / EXPIRING_DIVISOR),
+            NextRepublish::Refused => half.min(usual / EXPIRING_DIVISOR),
+            NextRepublish::Retry => half.min(RETRY_DELAY),
         };
-        let wait = self.rng.shortened(wait.max(LEAST));
+        let wait = self.rng.shortened(wait.max(MIN_REPUBLISH_DELAY));
         self.maintenance.scan_after(&self.config, now.monotonic, wait);
         self.timers.set(Timer::Maintenance, self.maintenance.next());
         now.unix + wait

@@ -6,7 +6,7 @@ use super::Kademlia;
 use crate::lookup::Namers;
 use crate::peers::Liveness;
 use crate::query::{InvalidResponse, Query};
-use crate::requests::{Asked, PendingRequest, RequestEnd, RequestState, TimeoutEstimator};
+use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
 use crate::table::{Entry, InsertResult, RemoveResult, ReplaceReason};
 use crate::timers::Timer;
@@ -29,13 +29,13 @@ impl<A: Address> Kademlia<A> {
         query: Option<Handle>,
         out: &mut Outbox<A>,
     ) -> Handle {
-        let asked = Asked::of(&request);
+        let kind = RequestKind::of(&request);
         let known = self.table.get(contact.id);
         let mut deadlines =
             self.timeouts
-                .deadlines(&self.config.tuning.timeouts, asked, known.as_ref(), now.monotonic);
-        if now.monotonic < self.uplink_busy {
-            deadlines = deadlines.behind_others();
+                .deadlines(&self.config.tuning.timeouts, kind, known.as_ref(), now.monotonic);
+        if now.monotonic < self.uplink_busy_until {
+            deadlines = deadlines.with_queue_delay();
         }
         let was_suspect = self.has_alternatives(query) && self.is_suspect(now, &contact);
         if was_suspect {
@@ -51,7 +51,7 @@ impl<A: Address> Kademlia<A> {
             contact: contact.clone(),
             query,
             namers,
-            asked,
+            kind,
             created: now.monotonic,
             sent: now.monotonic,
             last_progress: now.monotonic,
@@ -62,7 +62,7 @@ impl<A: Address> Kademlia<A> {
         };
         let next = pending.next_deadline();
         let handle = self.requests.insert(pending);
-        self.timers.set(Timer::Request(handle.place), next);
+        self.timers.set(Timer::Request(handle.index), next);
         self.stats.requests_sent += 1;
         out.push(Output::Request {
             id: RequestId(handle.to_u64()),
@@ -123,22 +123,24 @@ impl<A: Address> Kademlia<A> {
             self.stats.unexpected_responses += 1;
             return;
         };
-        if !request.asked.fits(&response) {
+        if !request.kind.fits(&response) {
             return self.fail_request(now, &request, RequestEnd::Invalid, out);
         }
         self.stats.responses_received += 1;
         self.mark_alive(now, &request.contact);
-        if !request.asked.waits_for_disk() {
+        if !request.kind.waits_for_disk() {
             let known = self.table.get(request.contact.id);
             let expected = TimeoutEstimator::expected(known.as_ref(), request.sent);
             self.timeouts.sample(now.monotonic.since(request.sent), expected);
         }
-        let response = match (response, request.asked) {
+        let response = match (response, request.kind) {
             // A peer that does not know OFFER gets a STORE.
-            (Response::Rejected(Rejection::Unsupported), Asked::Offer { entries, .. }) => Response::Stored {
-                verdicts: alloc::vec![Verdict::Wanted; entries],
-                closer: Vec::new(),
-            },
+            (Response::Rejected(Rejection::Unsupported), RequestKind::Offer { entries, .. }) => {
+                Response::Stored {
+                    verdicts: alloc::vec![Verdict::Wanted; entries],
+                    closer: Vec::new(),
+                }
+            }
             (Response::Rejected(Rejection::ClientMode), _) => {
                 return self.fail_request(now, &request, RequestEnd::ClientMode, out);
             }
@@ -176,8 +178,8 @@ impl<A: Address> Kademlia<A> {
         };
         match query.on_response(&request.contact, response, took, |contact| !is_down(contact)) {
             Ok(()) => {
-                if request.asked.waits_for_disk() {
-                    query.note_progress(request.created, now.monotonic, request.asked.shows_pace());
+                if request.kind.waits_for_disk() {
+                    query.note_progress(request.created, now.monotonic, request.kind.is_transfer());
                 }
                 query.note_nearest(request.contact.id, now.monotonic);
                 self.advance(now, handle, out);
@@ -214,7 +216,7 @@ impl<A: Address> Kademlia<A> {
     /// Takes a request out of everything that refers to it.
     fn take_request(&mut self, handle: Handle) -> Option<PendingRequest<A>> {
         let request = self.requests.remove(handle)?;
-        self.timers.clear(Timer::Request(handle.place));
+        self.timers.clear(Timer::Request(handle.index));
         if let Some(query) = self.query_mut(request.query) {
             query.requests.retain(|&other| other != handle);
         }
@@ -245,7 +247,7 @@ impl<A: Address> Kademlia<A> {
             && let Some(query) = self.queries.get_mut(handle)
         {
             query.explain(end.error());
-            query.effort.failures += u32::from(is_first);
+            query.stats.failures += u32::from(is_first);
             query.on_failure(id);
             self.advance(now, handle, out);
         }
@@ -258,10 +260,14 @@ impl<A: Address> Kademlia<A> {
     /// refresh interval it leaves the table: it is of no use, and other peers should not learn of it. The next contact
     /// is probed in its place.
     fn peer_refused(&mut self, now: Now, id: NodeId, out: &mut Outbox<A>) {
-        let long_ago = self.long_ago(now);
-        if self.table.get(id).is_some_and(|entry| entry.last_seen < long_ago) {
+        let stale_before = self.stale_before(now);
+        if self
+            .table
+            .get(id)
+            .is_some_and(|entry| entry.last_seen < stale_before)
+        {
             self.drop_contact(now, id, out);
-            self.ask_again(now, 1, out);
+            self.retry_pings(now, 1, out);
         }
     }
 
@@ -271,7 +277,7 @@ impl<A: Address> Kademlia<A> {
         let (contact, named_by) = (&request.contact, request.namers);
         let until = now.monotonic + self.config.tuning.failed_peer_timeout;
         self.liveness.insert(contact, Liveness::Down { named_by }, until);
-        match self.table.failed(self.long_ago(now), contact) {
+        match self.table.failed(self.stale_before(now), contact) {
             RemoveResult::Kept => self.probe(now, contact.clone(), out),
             RemoveResult::Removed { promoted } => self.removed(now, contact.id, promoted, out),
             RemoveResult::Unknown => self.fill(now, contact.id, out),
@@ -359,7 +365,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     pub(super) fn drop_contact(&mut self, now: Now, id: NodeId, out: &mut Outbox<A>) {
-        if let RemoveResult::Removed { promoted } = self.table.remove(self.long_ago(now), id) {
+        if let RemoveResult::Removed { promoted } = self.table.remove(self.stale_before(now), id) {
             self.removed(now, id, promoted, out);
         }
     }

@@ -6,13 +6,13 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::lookups::FAR_OF_UPKEEP;
+use super::lookups::MAINTENANCE_PARALLELISM;
 use crate::query::{FindNode, Task};
 use crate::timers::Timer;
 use crate::{Address, Contact, Event, NodeId, Now, Outbox, Output};
 
 impl<A: Address> Kademlia<A> {
-    pub(super) fn on_role(&mut self, now: Now, client_mode: bool, out: &mut Outbox<A>) {
+    pub(super) fn set_mode(&mut self, now: Now, client_mode: bool, out: &mut Outbox<A>) {
         if self.client_mode == client_mode {
             return;
         }
@@ -35,9 +35,9 @@ impl<A: Address> Kademlia<A> {
     /// because a request that was sent in client mode may arrive last. Soon after, the node fetches the records that it
     /// should hold.
     fn switch_to_server(&mut self, now: Now, out: &mut Outbox<A>) {
-        let lookup = self.own_lookup(now, FAR_OF_UPKEEP, Vec::new());
+        let lookup = self.own_lookup(now, MAINTENANCE_PARALLELISM, Vec::new());
         self.maintenance.refreshing = true;
-        let task = Task::FindNode(FindNode::for_upkeep());
+        let task = Task::FindNode(FindNode::for_maintenance());
         self.start(now, None, task, Some(lookup), out);
         self.maintenance
             .restart(&self.config, &mut self.rng, now.monotonic);
@@ -54,7 +54,7 @@ impl<A: Address> Kademlia<A> {
     /// A peer is in client mode or is about to stop: it leaves the table. A request from another address than that of
     /// the contact may come from a second node with the same key. The driver finds out, because a PING to the contact
     /// could use the connection to the other node.
-    pub(super) fn on_client(&mut self, now: Now, from: &Contact<A>, out: &mut Outbox<A>) {
+    pub(super) fn on_client_request(&mut self, now: Now, from: &Contact<A>, out: &mut Outbox<A>) {
         self.set_mode_of(from.id, true);
         let known = self.table.get(from.id).map(|entry| entry.contact.clone());
         match known.filter(|known| known.address != from.address) {

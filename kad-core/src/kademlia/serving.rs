@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::query::{OfferState, OfferedValue, TakeOffer, Task, peer_record_of};
+use crate::query::{IncomingOffer, OfferState, OfferedValue, Task, peer_record_query};
 use crate::slab::Handle;
 use crate::summary::{MAX_COMPARED, MAX_PREFIX_BITS};
 use crate::table::Entry;
@@ -19,16 +19,16 @@ use crate::{
 };
 
 /// Contacts that are looked up beyond those that are named, to replace the caller and failed ones.
-const SPARE: usize = 5;
+const SPARE_CONTACTS: usize = 5;
 
 /// Store operations that fail at once for lack of a reply; further ones fail a minute later.
-const MAX_LOST: usize = 256;
+const MAX_LOST_OPERATIONS: usize = 256;
 
 /// OFFERs that are carried out at a time. Each may have half a MiB of values in memory.
 const MAX_OFFERS: usize = 64;
 
 /// OFFERs of one peer that are carried out at a time. A publisher sends one for each region.
-const MAX_OFFERS_OF_PEER: usize = 8;
+const MAX_OFFERS_PER_PEER: usize = 8;
 
 /// An operation that the store has not answered yet.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ pub(super) struct Operation<A> {
 }
 
 /// A node of a small network PINGs contacts that were idle for this time when a client asks for contacts.
-const LONGEST_SILENCE: Duration = Duration::from_secs(60);
+const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
 
 /// The node that keeps a record alive by republishing it.
 #[derive(Debug, Clone, Copy)]
@@ -107,7 +107,7 @@ impl<A: Address> Kademlia<A> {
         }
         self.mark_alive(now, from);
         if client_mode {
-            self.on_client(now, from, out);
+            self.on_client_request(now, from, out);
         } else if self.table.wants(from) && !self.is_duplicate(now, from) {
             self.set_mode_of(from.id, false);
             self.probe(now, from.clone(), out);
@@ -143,7 +143,7 @@ impl<A: Address> Kademlia<A> {
                 target,
                 peer_record: true,
             } if self.pending.len() < self.config.tuning.max_pending_requests => {
-                let (from, query) = (from.clone(), peer_record_of(target));
+                let (from, query) = (from.clone(), peer_record_query(target));
                 let pending = Pending::PeerRecord {
                     from,
                     reply_to,
@@ -267,7 +267,7 @@ impl<A: Address> Kademlia<A> {
     pub(super) fn fail_lost_operations(&mut self, now: Now, out: &mut Outbox<A>) {
         let is_lost = |operation: &Operation<A>| operation.since + QUERY_TIMEOUT <= now.monotonic;
         let lost = self.pending.iter().filter(|(_, operation)| is_lost(operation));
-        let lost: Vec<Handle> = lost.map(|(handle, _)| handle).take(MAX_LOST).collect();
+        let lost: Vec<Handle> = lost.map(|(handle, _)| handle).take(MAX_LOST_OPERATIONS).collect();
         for handle in lost {
             self.on_store_reply(now, handle, StoreReply::Failed, out);
         }
@@ -280,7 +280,7 @@ impl<A: Address> Kademlia<A> {
             return;
         }
         let silent = |entry: &Entry<'_, A>| {
-            entry.failures == 0 && now.monotonic.since(entry.last_seen) >= LONGEST_SILENCE
+            entry.failures == 0 && now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
         };
         let silent = self.table.contacts().filter(silent);
         let silent: Vec<_> = silent.map(|entry| entry.contact.clone()).collect();
@@ -306,7 +306,7 @@ impl<A: Address> Kademlia<A> {
             Some(target) if !slots.is_empty() => target,
             _ => {
                 let verdicts: Vec<_> = verdicts.into_iter().flatten().collect();
-                self.tally(&verdicts);
+                self.count_verdicts(&verdicts);
                 // The sender learns of nearer nodes.
                 let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
                 let response = Response::Stored { verdicts, closer };
@@ -330,11 +330,11 @@ impl<A: Address> Kademlia<A> {
     fn has_room_for_offer(&self, from: &Contact<A>) -> bool {
         let senders = || {
             self.queries.iter().filter_map(|(_, query)| match &query.task {
-                Task::TakeOffer(task) => Some(&task.from),
+                Task::IncomingOffer(task) => Some(&task.from),
                 _ => None,
             })
         };
-        senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_OF_PEER
+        senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_PER_PEER
             && has_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
     }
 
@@ -364,14 +364,14 @@ impl<A: Address> Kademlia<A> {
                 state,
             });
         }
-        let task = Task::TakeOffer(TakeOffer::new(from.clone(), reply_to, values));
+        let task = Task::IncomingOffer(IncomingOffer::new(from.clone(), reply_to, values));
         self.start(now, None, task, None, out);
     }
 
     /// Answers an OFFER with the verdicts known by now.
-    pub(super) fn answer_offer(&mut self, task: &TakeOffer<A>, out: &mut Outbox<A>) {
+    pub(super) fn answer_offer(&mut self, task: &IncomingOffer<A>, out: &mut Outbox<A>) {
         let verdicts = task.verdicts();
-        self.tally(&verdicts);
+        self.count_verdicts(&verdicts);
         let closer = self.closer(task.target(), &task.from);
         let reply_to = task.reply_to;
         let response = Response::Stored { verdicts, closer };
@@ -406,7 +406,7 @@ impl<A: Address> Kademlia<A> {
             } => {
                 let response = Response::Nodes {
                     closer: self.closer(target, &from),
-                    peer_record: told_peer_record(target, reply),
+                    peer_record: peer_record_in(target, reply),
                 };
                 out.push(Output::Response { reply_to, response });
             }
@@ -492,7 +492,7 @@ impl<A: Address> Kademlia<A> {
         let mut judged = judged.into_iter();
         let fill = |known: Option<Verdict>| known.unwrap_or_else(|| judged.next().unwrap_or(Verdict::Failed));
         let verdicts: Vec<_> = verdicts.into_iter().map(fill).collect();
-        self.tally(&verdicts);
+        self.count_verdicts(&verdicts);
         Response::Stored {
             verdicts,
             closer: self.closer(target, from),
@@ -513,7 +513,9 @@ impl<A: Address> Kademlia<A> {
                 || target == requester.id.to_key() && contact.address != requester.address
         };
         let alive = |entry: &Entry<'_, A>| is_new(entry.contact) && entry.failures == 0;
-        let near = self.table.closest(target, count + SPARE, &mut self.scratch);
+        let near = self
+            .table
+            .closest(target, count + SPARE_CONTACTS, &mut self.scratch);
         let mut near = near.filter(alive).take(count);
         let mut near: [Option<Entry<'_, A>>; MAX_CLOSER] = core::array::from_fn(|_| near.next());
         // Stable: contacts without a round trip stay in the order of distance.
@@ -534,7 +536,7 @@ impl<A: Address> Kademlia<A> {
 }
 
 /// The peer record of a node from the store. One that is too large has to be read with FIND_VALUE.
-fn told_peer_record(target: Key, reply: StoreReply) -> Option<Record> {
+fn peer_record_in(target: Key, reply: StoreReply) -> Option<Record> {
     let StoreReply::Found { found, .. } = reply else {
         return None;
     };

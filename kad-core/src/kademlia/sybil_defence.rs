@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use super::lookups::FAR_OF_WRITES;
+use super::lookups::WRITE_PARALLELISM;
 use crate::query::Region;
 use crate::slab::Handle;
 use crate::{Address, Key, NetworkSize, Now};
 
 /// Random points that are drawn to find one in a region: half of them or more are.
-const POINTS_TRIED: usize = 16;
+const TARGET_ATTEMPTS: usize = 16;
 
 impl<A: Address> Kademlia<A> {
     /// The region around a key that holds a record with this number of replicas, given the estimated network size.
@@ -44,14 +44,14 @@ impl<A: Address> Kademlia<A> {
         self.stats.sybil_defences += u64::from(region.is_first_part());
         // The first part may reach beyond the region.
         let mut target = region.key();
-        for _ in 0..POINTS_TRIED {
+        for _ in 0..TARGET_ATTEMPTS {
             let distance = self.rng.distance_in_bucket(bucket);
             target = region.key().at(distance);
             if distance <= region.radius() {
                 break;
             }
         }
-        let far = FAR_OF_WRITES.min(self.config.alpha);
+        let far = WRITE_PARALLELISM.min(self.config.alpha);
         let lookup = self.lookup(now, target, (far, self.config.k), Vec::new());
         if let Some(query) = self.queries.get_mut(handle) {
             query.lookup = Some(lookup);

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use crate::peers::Liveness;
-use crate::requests::{Asked, PendingRequest, RequestEnd, RequestState, UPLINK_TIMEOUT};
+use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
 use crate::slab::Handle;
 use crate::timers::Timer;
 use crate::{Address, Contact, Duration, Now, Outbox};
@@ -27,7 +27,7 @@ const MAX_ABANDONED: usize = 128;
 
 /// How long the uplink counts as busy after a large request began to wait for it or got through: a value of the largest
 /// size takes a second at 500 kbit/s.
-const BUSY: Duration = Duration::from_secs(2);
+const UPLINK_BUSY_TIME: Duration = Duration::from_secs(2);
 
 /// The shortest extension of a deadline while most peers of a query are late.
 const MIN_EXTENSION: Duration = Duration::from_millis(10);
@@ -47,7 +47,7 @@ impl<A: Address> Kademlia<A> {
         match (request.state, sent) {
             (RequestState::Sending, true) => {
                 (request.state, request.sent) = (RequestState::Waiting, now.monotonic);
-                self.uplink_moved = now.monotonic;
+                self.uplink_progress = now.monotonic;
             }
             (state, false) => {
                 request.state = RequestState::Sending;
@@ -63,9 +63,9 @@ impl<A: Address> Kademlia<A> {
             (_, true) => return,
         }
         request.last_progress = now.monotonic;
-        self.uplink_busy = now.monotonic + BUSY;
+        self.uplink_busy_until = now.monotonic + UPLINK_BUSY_TIME;
         self.timers
-            .set(Timer::Request(handle.place), request.next_deadline());
+            .set(Timer::Request(handle.index), request.next_deadline());
         // Large amounts of data do not end a query, but a lack of progress does.
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
             query.progress = now.monotonic;
@@ -77,23 +77,23 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// A deadline of a request has passed.
-    pub(super) fn on_request_timer(&mut self, now: Now, place: u32, out: &mut Outbox<A>) {
-        let Some(handle) = self.requests.handle_at(place) else {
+    pub(super) fn on_request_timer(&mut self, now: Now, index: u32, out: &mut Outbox<A>) {
+        let Some(handle) = self.requests.handle_at(index) else {
             return;
         };
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
-        let timer = Timer::Request(place);
+        let timer = Timer::Request(index);
         if request.state == RequestState::Sending {
-            request.last_progress = request.last_progress.max(self.uplink_moved);
+            request.last_progress = request.last_progress.max(self.uplink_progress);
             let next = request.next_deadline();
             return match next > now.monotonic {
                 true => self.timers.set(timer, next),
                 false => self.end_request(now, handle, RequestEnd::UplinkStalled, out),
             };
         }
-        let (contact, asked, was_suspect) = (request.contact.clone(), request.asked, request.was_suspect);
+        let (contact, kind, was_suspect) = (request.contact.clone(), request.kind, request.was_suspect);
         let waited = now.monotonic.since(request.sent);
         let silent = now.monotonic.since(request.last_progress);
         if silent >= request.deadlines.fail {
@@ -109,7 +109,7 @@ impl<A: Address> Kademlia<A> {
             }
             return;
         }
-        if asked.waits_for_disk()
+        if kind.waits_for_disk()
             && !was_suspect
             && waited < self.config.tuning.timeouts.store_floor / 8
             && let Some(query) = request.query.and_then(|query| self.queries.get_mut(query))
@@ -121,7 +121,7 @@ impl<A: Address> Kademlia<A> {
         }
         request.state = RequestState::Hedged;
         self.timers.set(timer, request.next_deadline());
-        if asked == Asked::Ping {
+        if kind == RequestKind::Ping {
             // A late PING alone says little, but it is the second late response.
             if !self.late_requests_to(&contact).is_empty() {
                 self.suspect(now, &contact, out);
@@ -132,7 +132,7 @@ impl<A: Address> Kademlia<A> {
             // The peer became suspect after this was sent.
             return self.abandon(now, handle, out);
         }
-        if asked.waits_for_disk() || self.is_only_request_of_young_node(&contact) {
+        if kind.waits_for_disk() || self.is_only_request_of_young_node(&contact) {
             // A PING tells a slow disk from a dead peer.
             self.probe(now, contact, out);
         }
@@ -143,7 +143,7 @@ impl<A: Address> Kademlia<A> {
     /// uplink nor its processor causes the delay, and a PING decides sooner than the deadline for unknown peers.
     fn is_only_request_of_young_node(&self, contact: &Contact<A>) -> bool {
         let mut requests = self.requests.iter();
-        self.timeouts.is_young()
+        self.timeouts.is_warming_up()
             && self.table.get(contact.id).is_none()
             && requests.all(|(_, request)| request.contact.id == contact.id)
     }
@@ -202,7 +202,7 @@ impl<A: Address> Kademlia<A> {
     /// Late requests of queries to a contact.
     fn late_requests_to(&self, contact: &Contact<A>) -> Vec<Handle> {
         self.requests_to(contact, |request| {
-            request.state == RequestState::Hedged && request.asked != Asked::Ping
+            request.state == RequestState::Hedged && request.kind != RequestKind::Ping
         })
     }
 
@@ -224,7 +224,7 @@ impl<A: Address> Kademlia<A> {
         }
         request.state = RequestState::Abandoned;
         self.timers
-            .set(Timer::Request(handle.place), request.next_deadline());
+            .set(Timer::Request(handle.index), request.next_deadline());
         let contact = request.contact.clone();
         let id = contact.id;
         // A lookup of the k closest waits for this peer until it counts as down: a PING decides that in half a second
@@ -233,7 +233,7 @@ impl<A: Address> Kademlia<A> {
         self.stats.failures += 1;
         if let Some(asking) = self.queries.get_mut(query) {
             asking.requests.retain(|&other| other != handle);
-            asking.effort.failures += 1;
+            asking.stats.failures += 1;
             asking.on_overdue(id);
             self.advance(now, query, out);
         }
@@ -256,7 +256,7 @@ impl<A: Address> Kademlia<A> {
             request.state = RequestState::Abandoned;
             let next = request.next_deadline();
             let next = next.max(now.monotonic + Duration::from_micros(1));
-            self.timers.set(Timer::Request(handle.place), next);
+            self.timers.set(Timer::Request(handle.index), next);
         } else {
             self.end_request(now, handle, RequestEnd::Cancelled, out);
         }

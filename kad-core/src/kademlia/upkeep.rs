@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{Kademlia, Pending};
-use crate::ping_schedule::ROUND;
+use crate::ping_schedule::PINGS_PER_ROUND;
 use crate::table::Entry;
 use crate::timers::Timer;
 use crate::{
@@ -41,15 +41,15 @@ impl<A: Address> Kademlia<A> {
             let has_room = |bucket| table.has_room(bucket);
             self.maintenance
                 .plan_refresh(&self.config, &mut self.rng, at, edge, has_room);
-            if self.samples.want_another(at, self.config.refresh) {
+            if self.samples.needs_sample(at, self.config.refresh) {
                 // Lookups of the far half always count. In a busy node no bucket is due for a refresh.
                 self.maintenance.want(0);
             }
-            self.ask_again(now, ROUND, out);
+            self.retry_pings(now, PINGS_PER_ROUND, out);
             self.refresh_next(now, out);
         }
         if self.maintenance.silence.next() <= at {
-            self.ask_the_silent(now, out);
+            self.ping_idle(now, out);
         }
         self.timers.set(Timer::Maintenance, self.maintenance.next());
     }
@@ -105,12 +105,12 @@ impl<A: Address> Kademlia<A> {
 
     /// PINGs contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
     /// the others.
-    fn ask_the_silent(&mut self, now: Now, out: &mut Outbox<A>) {
+    fn ping_idle(&mut self, now: Now, out: &mut Outbox<A>) {
         let probes = self.requests.iter().filter(|(_, request)| request.is_probe());
         let probes = probes.filter(|(_, probe)| self.has_proven(&probe.contact));
         let probed: Vec<NodeId> = probes.map(|(_, probe)| probe.contact.id).collect();
         let silence = &mut self.maintenance.silence;
-        let since = silence.unasked();
+        let since = silence.pinged_before();
         // A contact that is being probed answers or leaves the table soon.
         let unasked = |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
         let unasked = || self.table.contacts().filter(unasked);
@@ -132,9 +132,9 @@ impl<A: Address> Kademlia<A> {
 
     /// PINGs some contacts again that have neither answered nor failed, those that were idle for longest first: this
     /// node could not send, or they refused.
-    pub(super) fn ask_again(&mut self, now: Now, count: usize, out: &mut Outbox<A>) {
-        let long_ago = self.long_ago(now);
-        let silent = |entry: &Entry<'_, A>| entry.last_seen < long_ago && !self.is_probed(entry.contact);
+    pub(super) fn retry_pings(&mut self, now: Now, count: usize, out: &mut Outbox<A>) {
+        let stale_before = self.stale_before(now);
+        let silent = |entry: &Entry<'_, A>| entry.last_seen < stale_before && !self.is_probed(entry.contact);
         let mut contacts: Vec<Entry<'_, A>> = self.table.contacts().filter(silent).collect();
         contacts.sort_unstable_by_key(|entry| entry.last_seen);
         contacts.truncate(count);
@@ -145,7 +145,7 @@ impl<A: Address> Kademlia<A> {
     }
 
     /// A refresh interval ago. Contacts that last answered before may be dead.
-    pub(super) fn long_ago(&self, now: Now) -> Instant {
+    pub(super) fn stale_before(&self, now: Now) -> Instant {
         Instant::ZERO + now.monotonic.since(Instant::ZERO + self.config.refresh)
     }
 

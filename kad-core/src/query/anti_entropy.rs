@@ -16,7 +16,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
+use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::summary::{MAX_COMPARED, MAX_LISTED};
@@ -29,13 +29,13 @@ use crate::{
 const MAX_UNCOMPARED: usize = 4096;
 
 /// Requests to one peer: with 64 records each, they transfer a quarter of a million.
-const MAX_QUESTIONS: usize = 4096;
+const MAX_SESSION_REQUESTS: usize = 4096;
 
 /// Peers that are compared at once. Their responses of up to 64 KiB make 30 Mbit/s with round trips of 50 ms.
-const MAX_VISITS: usize = 3;
+const MAX_SESSIONS: usize = 3;
 
 /// A peer that transfers no record for this time is dropped: three times the timeout of an unresponsive peer.
-const LONGEST_IDLE: Duration = Duration::from_secs(6);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The direction in which records are transferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,43 +47,43 @@ pub(crate) enum Direction {
 }
 
 /// A peer, and the parts of which it should have the same records.
-pub(crate) type Visit<A> = (Contact<A>, Vec<Segment>);
+pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
     direction: Direction,
     /// Remaining rounds of visits. Each round compares all parts; after one without differences, no further one is
     /// needed.
-    rounds: VecDeque<VecDeque<Visit<A>>>,
+    rounds: VecDeque<VecDeque<Assignment<A>>>,
     /// Whether all rounds are needed in any case.
     is_thorough: bool,
     /// Further rounds, until a record was transferred.
-    spare: VecDeque<VecDeque<Visit<A>>>,
+    spare: VecDeque<VecDeque<Assignment<A>>>,
     /// Records that were transferred before the latest round.
-    moved_before: u64,
+    transferred_before: u64,
     /// Whether a peer has the same records as this node in some part.
     confirmed: bool,
-    /// Visits under way, at most [`MAX_VISITS`].
-    visits: Vec<Comparison<A>>,
+    /// Visits under way, at most [`MAX_SESSIONS`].
+    sessions: Vec<Session<A>>,
     /// The visit that this node's store is working for.
     storing: Option<NodeId>,
     /// Records that were transferred.
-    moved: u64,
+    transferred: u64,
 }
 
 /// A visit under way.
 #[derive(Debug)]
-struct Comparison<A> {
+struct Session<A> {
     peer: Contact<A>,
-    questions: usize,
+    requests: usize,
     /// Parts to compare, with the fingerprint of the peer if it is known.
     uncompared: Vec<(Segment, Option<Fingerprint>)>,
     listed: Vec<Listed>,
     /// Records to ask for at once: twice as many as fitted into the last response.
-    fetched_at_once: usize,
+    fetch_size: usize,
     /// Since when no record was transferred; `None` until the first check.
     idle_since: Option<Instant>,
-    /// Whether that is longer than [`LONGEST_IDLE`].
+    /// Whether that is longer than [`IDLE_TIMEOUT`].
     is_idle: bool,
     state: State,
 }
@@ -98,7 +98,7 @@ struct Listed {
     /// Records that it was sent since, less than [`MAX_LISTED`] and one STORE.
     offered: usize,
     /// How many of these it has stored.
-    taken: usize,
+    accepted: usize,
 }
 
 #[derive(Debug)]
@@ -106,27 +106,27 @@ enum State {
     /// No request or store operation is in progress.
     Idle,
     /// This node's store computes the fingerprints of these parts.
-    Summing(Vec<(Segment, Option<Fingerprint>)>),
+    Summarizing(Vec<(Segment, Option<Fingerprint>)>),
     /// These fingerprints are sent next.
-    Summed(Vec<(Segment, Fingerprint)>),
+    Summarized(Vec<(Segment, Fingerprint)>),
     /// The peer compares these parts.
     Comparing(Vec<Segment>),
     /// This node's store looks for records that are missing here, or at the peer.
-    Looking(Listed),
+    Searching(Listed),
     /// These records are fetched next.
-    Wanting(Segment, Vec<u128>),
+    ReadyToFetch(Segment, Vec<u128>),
     /// The peer was asked for the first of these records.
     Fetching(Fetching),
     /// The peer has sent these records.
     Fetched(Fetching, Vec<Record>),
     /// This node's store writes them.
-    Keeping(Fetching),
+    Writing(Fetching),
     /// These records are sent to the peer next; whether there are more in this part.
-    Giving(Listed, Vec<Record>, bool),
+    ReadyToSend(Listed, Vec<Record>, bool),
     /// The peer was sent records.
-    Storing(Listed, bool),
+    Sending(Listed, bool),
     /// The visit has ended.
-    Over,
+    Done,
 }
 
 /// Records of a part that a peer is asked for.
@@ -141,33 +141,33 @@ struct Fetching {
 
 impl<A: Clone> AntiEntropy<A> {
     /// Compares with these peers, round after round while records are transferred; all rounds if it is `thorough`.
-    pub(crate) fn new(direction: Direction, rounds: Vec<Vec<Visit<A>>>, thorough: bool) -> Self {
+    pub(crate) fn new(direction: Direction, rounds: Vec<Vec<Assignment<A>>>, thorough: bool) -> Self {
         Self {
             direction,
             rounds: rounds.into_iter().map(VecDeque::from).collect(),
             is_thorough: thorough,
             spare: VecDeque::new(),
-            moved_before: 0,
+            transferred_before: 0,
             confirmed: false,
-            visits: Vec::new(),
+            sessions: Vec::new(),
             storing: None,
-            moved: 0,
+            transferred: 0,
         }
     }
 
     /// The same with further rounds if these transfer no record: all of their peers may lie, or have no records.
-    pub(crate) fn or_else(self, rounds: Vec<Vec<Visit<A>>>) -> Self {
+    pub(crate) fn or_else(self, rounds: Vec<Vec<Assignment<A>>>) -> Self {
         let spare = rounds.into_iter().map(VecDeque::from).collect();
         Self { spare, ..self }
     }
 
-    /// Drops the peers that have transferred no record for [`LONGEST_IDLE`]. Call this every second.
+    /// Drops the peers that have transferred no record for [`IDLE_TIMEOUT`]. Call this every second.
     pub(crate) fn drop_idle(&mut self, now: Instant) {
-        for visit in &mut self.visits {
-            let idle_since = *visit.idle_since.get_or_insert(now);
-            visit.is_idle = idle_since + LONGEST_IDLE <= now;
-            if visit.is_idle && matches!(visit.state, State::Comparing(_)) {
-                visit.state = State::Over;
+        for session in &mut self.sessions {
+            let idle_since = *session.idle_since.get_or_insert(now);
+            session.is_idle = idle_since + IDLE_TIMEOUT <= now;
+            if session.is_idle && matches!(session.state, State::Comparing(_)) {
+                session.state = State::Done;
             }
         }
     }
@@ -177,75 +177,75 @@ impl<A: Clone> AntiEntropy<A> {
     }
 
     /// The number of records that were transferred.
-    pub(crate) const fn moved(&self) -> u64 {
-        self.moved
+    pub(crate) const fn transferred(&self) -> u64 {
+        self.transferred
     }
 
     /// Whether a peer has sent records, or has the same ones.
     pub(crate) const fn is_useful(&self) -> bool {
-        self.moved > 0 || self.confirmed
+        self.transferred > 0 || self.confirmed
     }
 
     /// The next peer. A round begins if the one before has transferred records, or if none of its peers was of use.
-    fn next_visit(&mut self) -> Option<Visit<A>> {
+    fn next_assignment(&mut self) -> Option<Assignment<A>> {
         loop {
-            if self.rounds.is_empty() && self.moved == 0 {
+            if self.rounds.is_empty() && self.transferred == 0 {
                 self.rounds.extend(self.spare.pop_front());
             }
-            if let Some(visit) = self.rounds.front_mut()?.pop_front() {
-                return Some(visit);
+            if let Some(session) = self.rounds.front_mut()?.pop_front() {
+                return Some(session);
             }
-            let is_settled = self.confirmed || !self.visits.is_empty();
-            if !self.is_thorough && self.moved == self.moved_before && is_settled {
+            let is_settled = self.confirmed || !self.sessions.is_empty();
+            if !self.is_thorough && self.transferred == self.transferred_before && is_settled {
                 return None;
             }
-            self.moved_before = self.moved;
+            self.transferred_before = self.transferred;
             self.rounds.pop_front();
         }
     }
 
     /// The next action of a visit; `None` if it waits or has ended.
-    fn advance(&mut self, place: usize) -> Option<QueryAction<A>> {
+    fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
         let (direction, is_free) = (self.direction, self.storing.is_none());
         loop {
-            let visit = &mut self.visits[place];
-            match core::mem::replace(&mut visit.state, State::Idle) {
-                State::Idle if visit.is_idle => visit.state = State::Over,
+            let session = &mut self.sessions[index];
+            match core::mem::replace(&mut session.state, State::Idle) {
+                State::Idle if session.is_idle => session.state = State::Done,
                 State::Idle if !is_free => return None,
-                State::Idle => match visit.begin(direction) {
+                State::Idle => match session.begin(direction) {
                     Some(op) => {
-                        self.storing = Some(visit.peer.id);
+                        self.storing = Some(session.peer.id);
                         return Some(QueryAction::Store(op));
                     }
-                    None => visit.state = State::Over,
+                    None => session.state = State::Done,
                 },
-                State::Summed(parts) => {
+                State::Summarized(parts) => {
                     let segments = parts.iter().map(|&(segment, _)| segment).collect();
-                    return Some(visit.ask(State::Comparing(segments), Request::Compare { parts }));
+                    return Some(session.ask(State::Comparing(segments), Request::Compare { parts }));
                 }
-                State::Wanting(segment, marks) => {
-                    let (asked, rest) = self.choose(place, marks);
+                State::ReadyToFetch(segment, marks) => {
+                    let (asked, rest) = self.choose(index, marks);
                     // Other peers may be sending all of them.
                     if !asked.is_empty() {
                         let marks = asked.clone();
                         let state = State::Fetching(Fetching { segment, asked, rest });
-                        return Some(self.visits[place].ask(state, Request::Fetch { segment, marks }));
+                        return Some(self.sessions[index].ask(state, Request::Fetch { segment, marks }));
                     }
                 }
                 State::Fetched(fetching, records) if is_free => {
-                    visit.state = State::Keeping(fetching);
-                    self.storing = Some(visit.peer.id);
+                    session.state = State::Writing(fetching);
+                    self.storing = Some(session.peer.id);
                     let entries = records.into_iter().map(StoreEntry::from).collect();
                     // The peer did not choose them, so they do not count towards its quota.
                     return Some(QueryAction::PutOthers { entries, from: None });
                 }
-                State::Giving(mut part, records, more) => {
+                State::ReadyToSend(mut part, records, more) => {
                     part.offer(&records);
                     let entries = records.into_iter().map(StoreEntry::from).collect();
-                    return Some(visit.ask(State::Storing(part, more), Request::Store { entries }));
+                    return Some(session.ask(State::Sending(part, more), Request::Store { entries }));
                 }
                 waiting => {
-                    visit.state = waiting;
+                    session.state = waiting;
                     return None;
                 }
             }
@@ -253,49 +253,49 @@ impl<A: Clone> AntiEntropy<A> {
     }
 
     /// Splits the records that this node lacks into those to ask a peer for now, and the rest.
-    fn choose(&self, place: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
+    fn choose(&self, index: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
         let others = self
-            .visits
+            .sessions
             .iter()
             .enumerate()
-            .filter(|&(other, _)| other != place);
-        let coming: Vec<&[u128]> = others.filter_map(|(_, visit)| visit.coming()).collect();
-        let is_coming = |mark: &u128| coming.iter().any(|marks| marks.binary_search(mark).is_ok());
-        let mut room = self.visits[place].fetched_at_once;
+            .filter(|&(other, _)| other != index);
+        let incoming: Vec<&[u128]> = others.filter_map(|(_, session)| session.incoming()).collect();
+        let is_incoming = |mark: &u128| incoming.iter().any(|marks| marks.binary_search(mark).is_ok());
+        let mut capacity = self.sessions[index].fetch_size;
         marks.into_iter().partition(|mark| {
-            let is_asked = room > 0 && !is_coming(mark);
-            room -= usize::from(is_asked);
+            let is_asked = capacity > 0 && !is_incoming(mark);
+            capacity -= usize::from(is_asked);
             is_asked
         })
     }
 
     /// The visit to a peer that has a request in flight.
-    fn asked(&mut self, id: NodeId) -> Option<&mut Comparison<A>> {
-        self.visits.iter_mut().find(|visit| {
+    fn asked(&mut self, id: NodeId) -> Option<&mut Session<A>> {
+        self.sessions.iter_mut().find(|session| {
             let waits = matches!(
-                visit.state,
-                State::Comparing(_) | State::Fetching(..) | State::Storing(..)
+                session.state,
+                State::Comparing(_) | State::Fetching(..) | State::Sending(..)
             );
-            waits && visit.peer.id == id
+            waits && session.peer.id == id
         })
     }
 
     /// The peer has compared.
     pub(super) fn on_compared(&mut self, from: NodeId, differences: Vec<Difference>) {
-        let Some(visit) = self.asked(from) else { return };
-        let State::Comparing(segments) = core::mem::replace(&mut visit.state, State::Over) else {
+        let Some(session) = self.asked(from) else { return };
+        let State::Comparing(segments) = core::mem::replace(&mut session.state, State::Done) else {
             return;
         };
-        visit.state = State::Idle;
+        session.state = State::Idle;
         let confirmed = differences.contains(&Difference::Same);
         for (segment, difference) in segments.into_iter().zip(differences) {
             match difference {
                 Difference::Same => {}
-                Difference::Listed(marks) => visit.listed.push(Listed::new(segment, marks)),
+                Difference::Listed(marks) => session.listed.push(Listed::new(segment, marks)),
                 Difference::Parts(theirs) => {
                     let parts = segment.parts().into_iter().flatten().zip(theirs.map(Some));
-                    let room = MAX_UNCOMPARED.saturating_sub(visit.uncompared.len());
-                    visit.uncompared.extend(parts.take(room));
+                    let capacity = MAX_UNCOMPARED.saturating_sub(session.uncompared.len());
+                    session.uncompared.extend(parts.take(capacity));
                 }
             }
         }
@@ -305,8 +305,8 @@ impl<A: Clone> AntiEntropy<A> {
     /// The peer has sent records. Only those that it was asked for count; missing ones are requested again, unless all
     /// are missing.
     pub(super) fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {
-        let Some(visit) = self.asked(from) else { return };
-        let State::Fetching(mut fetching) = core::mem::replace(&mut visit.state, State::Over) else {
+        let Some(session) = self.asked(from) else { return };
+        let State::Fetching(mut fetching) = core::mem::replace(&mut session.state, State::Done) else {
             return;
         };
         let mut wanted = Vec::new();
@@ -314,72 +314,73 @@ impl<A: Clone> AntiEntropy<A> {
         for record in records {
             let mark = record.as_raw().mark();
             if fetching.segment.contains(&record)
-                && let Ok(place) = missing.binary_search(&mark)
+                && let Ok(index) = missing.binary_search(&mark)
             {
-                missing.remove(place);
+                missing.remove(index);
                 wanted.push(record);
             }
         }
-        visit.state = State::Idle;
+        session.state = State::Idle;
         if wanted.is_empty() {
             return;
         }
-        visit.fetched_at_once = match missing.is_empty() {
-            true => 2 * visit.fetched_at_once,
+        session.fetch_size = match missing.is_empty() {
+            true => 2 * session.fetch_size,
             false => 2 * wanted.len(),
         }
         .min(MAX_RECORDS);
         fetching.asked.retain(|mark| missing.binary_search(mark).is_err());
         fetching.rest.extend(missing);
         fetching.rest.sort_unstable();
-        visit.state = State::Fetched(fetching, wanted);
+        session.state = State::Fetched(fetching, wanted);
     }
 
     /// The peer has answered a STORE. It is sent further records even if it refused some. Records beyond the length of
     /// a list are found when the part is compared once more, if the peer has stored any.
     pub(super) fn on_verdicts(&mut self, from: NodeId, verdicts: &[Verdict]) {
-        let Some(visit) = self.asked(from) else { return };
-        let State::Storing(mut part, more) = core::mem::replace(&mut visit.state, State::Over) else {
+        let Some(session) = self.asked(from) else { return };
+        let State::Sending(mut part, more) = core::mem::replace(&mut session.state, State::Done) else {
             return;
         };
-        visit.state = State::Idle;
-        let taken = verdicts
+        session.state = State::Idle;
+        let accepted = verdicts
             .iter()
             .filter(|&&verdict| verdict == Verdict::Stored)
             .count();
-        part.taken += taken;
-        visit.note_moved(taken);
+        part.accepted += accepted;
+        session.count_transferred(accepted);
         if more && part.offered < MAX_LISTED {
-            visit.listed.push(part);
-        } else if part.taken > 0 && part.marks.len() >= MAX_LISTED {
-            visit.uncompared.push((part.segment, None));
+            session.listed.push(part);
+        } else if part.accepted > 0 && part.marks.len() >= MAX_LISTED {
+            session.uncompared.push((part.segment, None));
         }
-        self.moved += taken as u64;
+        self.transferred += accepted as u64;
     }
 }
 
 impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         loop {
-            for place in 0..self.visits.len() {
-                if let Some(todo) = self.advance(place) {
-                    return todo;
+            for index in 0..self.sessions.len() {
+                if let Some(action) = self.advance(index) {
+                    return action;
                 }
             }
-            self.visits.retain(|visit| !matches!(visit.state, State::Over));
-            let room = self.visits.len() < MAX_VISITS;
-            match room.then(|| self.next_visit()).flatten() {
-                Some((peer, segments)) => self.visits.push(Comparison {
+            self.sessions
+                .retain(|session| !matches!(session.state, State::Done));
+            let capacity = self.sessions.len() < MAX_SESSIONS;
+            match capacity.then(|| self.next_assignment()).flatten() {
+                Some((peer, segments)) => self.sessions.push(Session {
                     peer,
-                    questions: 0,
+                    requests: 0,
                     uncompared: segments.into_iter().map(|segment| (segment, None)).collect(),
                     listed: Vec::new(),
-                    fetched_at_once: MAX_RECORDS,
+                    fetch_size: MAX_RECORDS,
                     idle_since: None,
                     is_idle: false,
                     state: State::Idle,
                 }),
-                None if self.visits.is_empty() => return QueryAction::Finish,
+                None if self.sessions.is_empty() => return QueryAction::Finish,
                 None => return QueryAction::Wait,
             }
         }
@@ -390,7 +391,7 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
         from: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Compared { differences } => self.on_compared(from.id, differences),
             Response::Fetched { records } => self.on_fetched(from.id, records),
@@ -402,25 +403,28 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
 
     /// The visit has ended. The request may be to one that was left before.
     fn on_failure(&mut self, id: NodeId) -> bool {
-        if let Some(visit) = self.asked(id) {
-            visit.state = State::Over;
+        if let Some(session) = self.asked(id) {
+            session.state = State::Done;
         }
         false
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
         let (direction, id) = (self.direction, self.storing.take());
-        let visit = self.visits.iter_mut().find(|visit| Some(visit.peer.id) == id);
-        let Some(visit) = visit else { return };
-        visit.state = match (core::mem::replace(&mut visit.state, State::Idle), reply) {
-            (State::Summing(parts), StoreReply::Summaries(own)) => {
+        let session = self
+            .sessions
+            .iter_mut()
+            .find(|session| Some(session.peer.id) == id);
+        let Some(session) = session else { return };
+        session.state = match (core::mem::replace(&mut session.state, State::Idle), reply) {
+            (State::Summarizing(parts), StoreReply::Summaries(own)) => {
                 // An empty part has nothing to transfer.
-                let giver = |theirs: Option<Fingerprint>, own| match direction {
+                let sender = |theirs: Option<Fingerprint>, own| match direction {
                     Direction::Pull => theirs,
                     Direction::Push => Some(own),
                 };
                 let differs = |theirs: Option<Fingerprint>, own| {
-                    theirs != Some(own) && giver(theirs, own).is_none_or(|there| there.count > 0)
+                    theirs != Some(own) && sender(theirs, own).is_none_or(|there| there.count > 0)
                 };
                 let mut parts: Vec<_> = (parts.into_iter().zip(own))
                     .filter(|&((_, theirs), own)| differs(theirs, own))
@@ -429,27 +433,27 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 parts.sort_unstable_by_key(|&(segment, _)| segment);
                 match parts.is_empty() {
                     true => State::Idle,
-                    false => State::Summed(parts),
+                    false => State::Summarized(parts),
                 }
             }
-            (State::Looking(part), StoreReply::Missing(marks)) if !marks.is_empty() => {
-                State::Wanting(part.segment, marks)
+            (State::Searching(part), StoreReply::Missing(marks)) if !marks.is_empty() => {
+                State::ReadyToFetch(part.segment, marks)
             }
-            (State::Looking(part), StoreReply::Fetched { records, more }) if !records.is_empty() => {
-                State::Giving(part, records, more)
+            (State::Searching(part), StoreReply::Fetched { records, more }) if !records.is_empty() => {
+                State::ReadyToSend(part, records, more)
             }
-            (State::Keeping(fetching), StoreReply::Put(verdicts)) => {
+            (State::Writing(fetching), StoreReply::Put(verdicts)) => {
                 let count = |of| verdicts.iter().filter(|&&verdict| verdict == of).count();
                 let stored = count(Verdict::Stored);
-                self.moved += stored as u64;
-                visit.note_moved(stored);
+                self.transferred += stored as u64;
+                session.count_transferred(stored);
                 if !fetching.rest.is_empty() {
                     // Other peers may have sent some of them, so this node's store checks again.
-                    visit.listed.push(Listed::new(fetching.segment, fetching.rest));
+                    session.listed.push(Listed::new(fetching.segment, fetching.rest));
                 }
                 match count(Verdict::Full) > stored {
                     // The store would refuse most other records of this peer as well.
-                    true => State::Over,
+                    true => State::Done,
                     false => State::Idle,
                 }
             }
@@ -458,17 +462,19 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let outcome = outcome::HandedOff { records: self.moved };
+        let outcome = outcome::HandedOff {
+            records: self.transferred,
+        };
         Some(Event::HandedOff(end.with(Some(outcome))))
     }
 }
 
-impl<A: Clone> Comparison<A> {
+impl<A: Clone> Session<A> {
     /// What this node's store is asked next for the sake of this peer; `None` if nothing is left.
     fn begin(&mut self, direction: Direction) -> Option<StoreOp> {
         if let Some(part) = self.listed.pop() {
             let (segment, marks) = (part.segment, part.marks.clone());
-            self.state = State::Looking(part);
+            self.state = State::Searching(part);
             return Some(match direction {
                 Direction::Pull => StoreOp::Missing { segment, marks },
                 Direction::Push => StoreOp::Fetch {
@@ -484,31 +490,31 @@ impl<A: Clone> Comparison<A> {
             return None;
         }
         let segments = some.iter().map(|&(segment, _)| segment).collect();
-        self.state = State::Summing(some);
+        self.state = State::Summarizing(some);
         Some(StoreOp::Summarize { segments })
     }
 
     /// The peer is asked a question; after too many it is left, and the last answer does not matter.
     fn ask(&mut self, state: State, request: Request) -> QueryAction<A> {
-        self.questions += 1;
-        self.state = match self.questions < MAX_QUESTIONS {
+        self.requests += 1;
+        self.state = match self.requests < MAX_SESSION_REQUESTS {
             true => state,
-            false => State::Over,
+            false => State::Done,
         };
         QueryAction::Ask(self.peer.clone(), request)
     }
 
     /// Notes how many records have moved.
-    const fn note_moved(&mut self, records: usize) {
+    const fn count_transferred(&mut self, records: usize) {
         if records > 0 {
             (self.idle_since, self.is_idle) = (None, false);
         }
     }
 
     /// The records that come from the peer, until they are stored.
-    fn coming(&self) -> Option<&[u128]> {
+    fn incoming(&self) -> Option<&[u128]> {
         match &self.state {
-            State::Fetching(fetching) | State::Fetched(fetching, _) | State::Keeping(fetching) => {
+            State::Fetching(fetching) | State::Fetched(fetching, _) | State::Writing(fetching) => {
                 Some(&fetching.asked)
             }
             _ => None,
@@ -522,7 +528,7 @@ impl Listed {
             segment,
             marks,
             offered: 0,
-            taken: 0,
+            accepted: 0,
         }
     }
 

@@ -11,14 +11,14 @@ pub(crate) struct Bootstrap {
     /// Contacts that this bucket had when its lookup began.
     contacts_before: usize,
     /// Consecutive lookups of this bucket that brought few contacts.
-    barren: usize,
+    unproductive: usize,
     /// Whether the application was notified that the neighbourhood knows this node.
     pub(crate) is_announced: bool,
 }
 
 /// A joining node looks up random points of a wide bucket until it is full, or 4 in a row brought few contacts: points
 /// fall near to each other by chance, and a third of the bucket may be known.
-const BARREN_LOOKUPS: usize = 4;
+const UNPRODUCTIVE_LOOKUPS: usize = 4;
 
 impl Bootstrap {
     /// The first bucket that may be looked at next, now that the one before has this number of contacts. A bucket that
@@ -26,14 +26,14 @@ impl Bootstrap {
     pub(crate) fn next_bucket(&mut self, contacts: usize, capacity: usize, k: usize) -> u32 {
         let Some(bucket) = self.bucket else { return 0 };
         let brought = contacts.saturating_sub(self.contacts_before);
-        self.barren = if brought > k / 4 { 0 } else { self.barren + 1 };
-        bucket + u32::from(capacity <= k || self.barren >= BARREN_LOOKUPS)
+        self.unproductive = if brought > k / 4 { 0 } else { self.unproductive + 1 };
+        bucket + u32::from(capacity <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
     }
 
     /// Starts a lookup of a bucket that has this number of contacts.
     pub(crate) fn begin(&mut self, bucket: u32, contacts: usize) {
         if self.bucket != Some(bucket) {
-            self.barren = 0;
+            self.unproductive = 0;
         }
         (self.bucket, self.contacts_before) = (Some(bucket), contacts);
     }

@@ -2,7 +2,7 @@
 
 use core::cmp::Ordering;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
+use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::{
@@ -36,7 +36,7 @@ enum OwnStore {
 
 impl FindNode {
     /// Contacts for the routing table.
-    pub(crate) const fn for_upkeep() -> Self {
+    pub(crate) const fn for_maintenance() -> Self {
         Self {
             peer_record: None,
             is_exact: false,
@@ -93,7 +93,7 @@ impl<A: Address> QueryTask<A> for FindNode {
             && search.own_store == OwnStore::Unasked
         {
             search.own_store = OwnStore::Asked;
-            return QueryAction::Get(peer_record_of(search.target));
+            return QueryAction::Get(peer_record_query(search.target));
         }
         let search = self.peer_record.as_ref();
         match lookup.next() {
@@ -122,7 +122,7 @@ impl<A: Address> QueryTask<A> for FindNode {
         _: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         let Response::Nodes { closer, peer_record } = response else {
             return Err(InvalidResponse);
         };
@@ -165,7 +165,7 @@ impl<A: Address> QueryTask<A> for FindNode {
 }
 
 /// The question to a store for the peer record of a node.
-pub(crate) const fn peer_record_of(target: Key) -> crate::FindValue {
+pub(crate) const fn peer_record_query(target: Key) -> crate::FindValue {
     crate::FindValue {
         key: target,
         kind: Kind::Mutable,

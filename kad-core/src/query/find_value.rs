@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask, Region};
+use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask, Region};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
 use crate::{
@@ -19,17 +19,17 @@ const MAX_HOLDERS: usize = 128;
 const MAX_PAGES: usize = 16;
 
 /// Nodes of a region that are asked for a record at once if the key is attacked: the first is likely to have it.
-const ASKED_AT_ONCE: usize = 3;
+const REGION_PARALLELISM: usize = 3;
 
 /// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may come on top.
-const MAX_GATHERED: usize = MAX_PAGES * MAX_RECORDS;
+const MAX_PROVIDERS: usize = MAX_PAGES * MAX_RECORDS;
 
 /// Address groups of holders that contribute to a list of providers, so that a single holder cannot choose all of it.
 const PROVIDER_SOURCES: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct FindValueTask<A> {
-    ask: FindValue,
+    request: FindValue,
     read: Read,
     /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
     me: Option<NodeId>,
@@ -64,9 +64,9 @@ enum Local {
 }
 
 impl<A: Address> FindValueTask<A> {
-    pub(crate) const fn new(ask: FindValue, read: Read, region: Region) -> Self {
+    pub(crate) const fn new(request: FindValue, read: Read, region: Region) -> Self {
         Self {
-            ask,
+            request,
             read,
             me: None,
             local: Local::Unasked,
@@ -89,16 +89,16 @@ impl<A: Address> FindValueTask<A> {
         let wanted =
             |contact: &Contact<A>| self.region.wants(contact.id) && !self.asked.contains(&contact.id);
         match lookup.results().find(wanted) {
-            Some(contact) if idle || !self.asked.len().is_multiple_of(ASKED_AT_ONCE) => {
+            Some(contact) if idle || !self.asked.len().is_multiple_of(REGION_PARALLELISM) => {
                 self.asked.push(contact.id);
-                QueryAction::Ask(contact, Request::FindValue(self.ask))
+                QueryAction::Ask(contact, Request::FindValue(self.request))
             }
-            None if idle => self.look_further(),
+            None if idle => self.probe_next_part(),
             Some(_) | None => QueryAction::Wait,
         }
     }
 
-    fn look_further(&mut self) -> QueryAction<A> {
+    fn probe_next_part(&mut self) -> QueryAction<A> {
         match self.region.next_part() {
             Some(bucket) => QueryAction::ProbeRegion { bucket },
             None => QueryAction::Finish,
@@ -122,7 +122,7 @@ impl<A: Address> FindValueTask<A> {
     fn has_enough_providers(&self) -> bool {
         // Providers that withdrew do not count.
         let live = self.records.iter().filter(|record| !record.is_tombstone());
-        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_GATHERED)
+        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_PROVIDERS)
     }
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
@@ -159,13 +159,13 @@ impl<A: Address> FindValueTask<A> {
     ) -> Result<(), InvalidResponse> {
         let fits = |found: &Found| match found {
             Found::Record(record) => {
-                self.ask.want == Want::Record
-                    && record.key() == self.ask.key
-                    && record.kind() == self.ask.kind
+                self.request.want == Want::Record
+                    && record.key() == self.request.key
+                    && record.kind() == self.request.kind
             }
-            Found::Digest { .. } => self.ask.want == Want::Digest,
+            Found::Digest { .. } => self.request.want == Want::Digest,
         };
-        let many = if self.ask.kind == Kind::Provider {
+        let many = if self.request.kind == Kind::Provider {
             MAX_RECORDS
         } else {
             1
@@ -193,14 +193,14 @@ impl<A: Address> FindValueTask<A> {
             }
         }
         let Some(from) = from else { return Ok(()) };
-        let place = self.reading.iter().position(|(holder, _)| *holder == from.id);
-        let page = place.map(|place| self.reading.swap_remove(place).1);
+        let index = self.reading.iter().position(|(holder, _)| *holder == from.id);
+        let page = index.map(|index| self.reading.swap_remove(index).1);
         let number = page.map_or(0, |page| page.number) + 1;
         // A page may be empty because all of its records have expired.
         if let Some(next) = next
             && (is_empty || last.is_some())
-            && self.leads_on(page, last, next)
-            && self.ask.kind == Kind::Provider
+            && self.has_next_page(page, last, next)
+            && self.request.kind == Kind::Provider
             && number <= MAX_PAGES
         {
             self.pages.push((from.clone(), Page { after: next, number }));
@@ -210,16 +210,16 @@ impl<A: Address> FindValueTask<A> {
 
     /// Whether another page follows. The pages of a holder end where the first one began, and each must make progress,
     /// or they would never end.
-    fn leads_on(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
+    fn has_next_page(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
         let after = page.map(|page| page.after);
         let asked = FindValue {
-            after: after.or(self.ask.after),
-            ..self.ask
+            after: after.or(self.request.after),
+            ..self.request
         };
         let is_behind_last = last.is_none_or(|last| asked.page_position(next) >= asked.page_position(last));
-        let turn = |provider| self.ask.page_position(provider);
-        let is_further = after.is_none_or(|after| turn(next) > turn(after));
-        is_behind_last && is_further && self.ask.after != Some(next)
+        let position = |provider| self.request.page_position(provider);
+        let is_further = after.is_none_or(|after| position(next) > position(after));
+        is_behind_last && is_further && self.request.after != Some(next)
     }
 
     fn add_holder(&mut self, holder: Holder<A>) {
@@ -232,7 +232,7 @@ impl<A: Address> FindValueTask<A> {
 
     fn add_record(&mut self, record: Record) {
         let slot = record.slot();
-        let room = self.records.len() < MAX_GATHERED + PROVIDER_SOURCES * MAX_RECORDS;
+        let room = self.records.len() < MAX_PROVIDERS + PROVIDER_SOURCES * MAX_RECORDS;
         match self.records.iter_mut().find(|held| held.slot() == slot) {
             Some(held) if precedence(record.as_raw(), held.as_raw()) == Ordering::Greater => *held = record,
             Some(_) => {}
@@ -243,7 +243,7 @@ impl<A: Address> FindValueTask<A> {
 
     /// The newest version, and the holders that answered with an older one.
     pub(crate) fn repair(&self) -> Option<(Record, Vec<Contact<A>>)> {
-        if !matches!(self.read, Read::Quorum(_)) || self.ask.kind != Kind::Mutable {
+        if !matches!(self.read, Read::Quorum(_)) || self.request.kind != Kind::Mutable {
             return None;
         }
         let newest = self.newest()?;
@@ -267,7 +267,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         match self.local {
             Local::Unasked => {
                 self.local = Local::Asked;
-                return QueryAction::Get(self.ask);
+                return QueryAction::Get(self.request);
             }
             Local::Asked => return QueryAction::Wait,
             Local::Answered => {}
@@ -283,19 +283,19 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
                 holder,
                 Request::FindValue(FindValue {
                     after: Some(page.after),
-                    ..self.ask
+                    ..self.request
                 }),
             );
         }
         match lookup.next() {
-            Step::Ask(contact) if self.region.is_wide() => QueryAction::find_node(contact, lookup),
-            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.ask)),
+            Step::Ask(contact) if self.region.is_probing() => QueryAction::find_node(contact, lookup),
+            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
             Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => QueryAction::Wait,
-            Step::Done if self.region.is_wide() => self.ask_part(lookup, idle),
+            Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
             Step::Done if idle && self.read != Read::Census && self.region.has_clustered_results(lookup) => {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
-                self.look_further()
+                self.probe_next_part()
             }
             Step::Done if idle => QueryAction::Finish,
             Step::Wait | Step::Done => QueryAction::Wait,
@@ -307,7 +307,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
         from: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Values { found, next, closer } => {
                 self.on_values(Some(from), found, next)?;
@@ -350,7 +350,7 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let is_withdrawn = |record: &Record| self.ask.kind == Kind::Provider && record.is_tombstone();
+        let is_withdrawn = |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
         let has_answer =
             !self.holders.is_empty() || lookup.is_some_and(|lookup| lookup.results().next().is_some());
         let records = self.records.iter().filter(|record| !is_withdrawn(record));

@@ -8,7 +8,7 @@
 
 use alloc::vec::Vec;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryTask};
+use super::{Hints, InvalidResponse, QueryAction, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
 use crate::{
@@ -17,14 +17,14 @@ use crate::{
 };
 
 /// Values that are fetched at a time.
-const PARALLEL: usize = 3;
+const PARALLEL_FETCHES: usize = 3;
 
-/// Bytes of values that wait in memory to be stored together. Exceeded by at most [`PARALLEL`] values.
-const MAX_READY: usize = 4 * MAX_RECORD_BYTES;
+/// Bytes of values that wait in memory to be stored together. Exceeded by at most [`PARALLEL_FETCHES`] values.
+const MAX_BUFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
 /// An OFFER that has yet to be answered.
 #[derive(Debug)]
-pub(crate) struct TakeOffer<A> {
+pub(crate) struct IncomingOffer<A> {
     /// The peer that offers.
     pub(crate) from: Contact<A>,
     pub(crate) reply_to: ReplyId,
@@ -58,7 +58,7 @@ pub(crate) enum State {
     Done(Verdict),
 }
 
-impl<A: Address> TakeOffer<A> {
+impl<A: Address> IncomingOffer<A> {
     pub(crate) const fn new(from: Contact<A>, reply_to: ReplyId, values: Vec<Value<A>>) -> Self {
         Self {
             from,
@@ -96,7 +96,7 @@ impl<A: Address> TakeOffer<A> {
     }
 }
 
-impl<A: Address> QueryTask<A> for TakeOffer<A> {
+impl<A: Address> QueryTask<A> for IncomingOffer<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         let is_at_store = |value: &Value<A>| matches!(value.state, State::Reading | State::Storing);
         if self.values.iter().any(is_at_store) {
@@ -107,7 +107,7 @@ impl<A: Address> QueryTask<A> for TakeOffer<A> {
             _ => None,
         });
         let ready: usize = ready.sum();
-        if ready >= MAX_READY {
+        if ready >= MAX_BUFFERED_BYTES {
             return self.store_found();
         }
         if let Some(value) = self.values.iter_mut().find(|value| value.state == State::Offered) {
@@ -127,7 +127,7 @@ impl<A: Address> QueryTask<A> for TakeOffer<A> {
         {
             if value.holders.is_empty() {
                 value.state = State::Done(Verdict::Wanted);
-            } else if asked.len() < PARALLEL
+            } else if asked.len() < PARALLEL_FETCHES
                 && let Some(free) = value
                     .holders
                     .iter()
@@ -150,7 +150,7 @@ impl<A: Address> QueryTask<A> for TakeOffer<A> {
         from: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         let Response::Values { found, .. } = response else {
             return Err(InvalidResponse);
         };

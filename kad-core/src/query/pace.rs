@@ -5,24 +5,24 @@ use alloc::collections::VecDeque;
 use crate::{Duration, Instant};
 
 /// Responses that are remembered.
-const MAX_PACE: usize = 32;
+const MAX_TRANSFER_TIMES: usize = 32;
 
 /// Responses to later requests that show how long a peer may take.
-const ENOUGH_RESPONSES: usize = 8;
+const MIN_RESPONSES: usize = 8;
 
 /// A peer is slow if it takes 10 times as long as the others.
-const SLOW: u32 = 10;
+const STRAGGLER_FACTOR: u32 = 10;
 
 /// No peer is slow before this time: its disk may have been busy.
-const NOT_SLOW: Duration = Duration::from_secs(1);
+const STRAGGLER_MIN_DELAY: Duration = Duration::from_secs(1);
 
 /// How long peers took lately to take or give records: when each request was sent, and its response time.
 #[derive(Debug, Default)]
-pub(crate) struct Pace(VecDeque<(Instant, Duration)>);
+pub(crate) struct TransferTimes(VecDeque<(Instant, Duration)>);
 
-impl Pace {
+impl TransferTimes {
     pub(super) fn add(&mut self, sent: Instant, took: Duration) {
-        if self.0.len() >= MAX_PACE {
+        if self.0.len() >= MAX_TRANSFER_TIMES {
             self.0.pop_front();
         }
         self.0.push_back((sent, took));
@@ -35,6 +35,6 @@ impl Pace {
         let later = later.map(|&(_, took)| took);
         let (count, sum) = later.fold((0, Duration::ZERO), |(count, sum), took| (count + 1, sum + took));
         let age = now.since(sent);
-        count >= ENOUGH_RESPONSES && age >= NOT_SLOW && age >= SLOW * sum / count as u32
+        count >= MIN_RESPONSES && age >= STRAGGLER_MIN_DELAY && age >= STRAGGLER_FACTOR * sum / count as u32
     }
 }

@@ -19,7 +19,7 @@ const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
 
 /// Failed nodes of earlier regions, which get no further records: a late response must not count for another STORE.
 /// Beyond, the first is dropped. Twice as many as requests can be abandoned at a time.
-const MAX_GONE: usize = 256;
+const MAX_FAILED_NODES: usize = 256;
 
 /// Parameters for the placement of records.
 #[derive(Debug, Clone, Copy)]
@@ -33,9 +33,9 @@ pub(crate) struct PlacementPolicy {
     /// queue of a slow uplink and delay everything else.
     pub(crate) bytes_in_flight: usize,
     /// Immutable records of at least this size are offered before they are sent.
-    pub(crate) offered_from: usize,
+    pub(crate) offer_threshold: usize,
     /// Replies from the k nearest without which a record is soon published once more.
-    pub(crate) enough: usize,
+    pub(crate) quorum: usize,
 }
 
 /// Records, and the nodes of the current region to which they are assigned.
@@ -44,13 +44,13 @@ pub(super) struct RegionPlacement<A> {
     policy: PlacementPolicy,
     /// The prefix of the keys whose k nearest nodes are known.
     known: Prefix,
-    nodes: Vec<Place<A>>,
+    nodes: Vec<Recipient<A>>,
     records: Vec<PlacedRecord<A>>,
 }
 
 /// A node and its records.
 #[derive(Debug)]
-struct Place<A> {
+struct Recipient<A> {
     contact: Contact<A>,
     /// Records that were not sent yet.
     waiting: Vec<usize>,
@@ -58,7 +58,7 @@ struct Place<A> {
     sent: Option<Vec<usize>>,
     /// Whether it has answered a STORE of this page.
     has_answered: bool,
-    is_gone: bool,
+    has_failed: bool,
 }
 
 /// A record and its replicas.
@@ -70,7 +70,7 @@ pub(super) struct PlacedRecord<A> {
     /// The number of other nodes that should store it; 1 if no node is known, so that the record counts as not stored.
     wanted: usize,
     /// Whether this node is one of the k nearest.
-    pub(super) is_ours: bool,
+    pub(super) is_holder_locally: bool,
     /// The verdict of this node's store.
     pub(super) stored: Option<Verdict>,
 }
@@ -79,23 +79,23 @@ pub(super) struct PlacedRecord<A> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Progress {
     /// Its region was not looked up yet.
-    Open,
+    Unassigned,
     /// It is assigned to its nodes.
-    Placed,
+    Assigned,
     /// This node's store has noted when it is due next.
-    Noted,
+    Rescheduled,
     /// It needs a lookup of its own: its nearest nodes look like a Sybil cluster, or were not found.
-    Alone,
+    NeedsLookup,
 }
 
-impl<A> Place<A> {
+impl<A> Recipient<A> {
     const fn new(contact: Contact<A>) -> Self {
         Self {
             contact,
             waiting: Vec::new(),
             sent: None,
             has_answered: false,
-            is_gone: false,
+            has_failed: false,
         }
     }
 
@@ -115,18 +115,18 @@ impl<A: Address> PlacedRecord<A> {
 
     /// Whether all of its nodes have replied or failed, and its next due time is not noted yet.
     pub(super) fn is_settled(&self) -> bool {
-        self.progress == Progress::Placed && self.replicas.is_settled()
+        self.progress == Progress::Assigned && self.replicas.is_settled()
     }
 
-    /// When to publish it again, if this node keeps it. `enough` acknowledgements are needed for k replicas, and fewer
+    /// When to publish it again, if this node keeps it. `quorum` acknowledgements are needed for k replicas, and fewer
     /// in proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten
     /// minutes.
-    pub(super) fn next_republish(&self, enough: usize) -> NextRepublish {
-        let enough = self.record.replicas().of(enough);
+    pub(super) fn next_republish(&self, quorum: usize) -> NextRepublish {
+        let quorum = self.record.replicas().of(quorum);
         let lasting = |(_, verdict): &(&Contact<A>, Verdict)| {
             verdict.is_acknowledgement() || !verdict.declines_key() && !is_temporary(verdict)
         };
-        if self.is_outdated() || self.replicas.verdicts().filter(lasting).count() < enough.min(self.wanted) {
+        if self.is_outdated() || self.replicas.verdicts().filter(lasting).count() < quorum.min(self.wanted) {
             return NextRepublish::Retry;
         }
         match self.replicas.holders().next().is_none() && self.replicas.len() > 0 {
@@ -174,12 +174,13 @@ impl<A: Address> RegionPlacement<A> {
             ),
             false => region,
         };
-        self.nodes.retain(|node| node.is_gone);
-        self.nodes.drain(..self.nodes.len().saturating_sub(MAX_GONE));
-        self.nodes.iter_mut().for_each(Place::reset);
+        self.nodes.retain(|node| node.has_failed);
+        self.nodes
+            .drain(..self.nodes.len().saturating_sub(MAX_FAILED_NODES));
+        self.nodes.iter_mut().for_each(Recipient::reset);
         for contact in found {
             if self.position(contact.id).is_none() {
-                self.nodes.push(Place::new(contact));
+                self.nodes.push(Recipient::new(contact));
             }
         }
     }
@@ -191,97 +192,98 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Whether there is no node to store records at.
     pub(super) fn has_no_nodes(&self) -> bool {
-        self.nodes.iter().all(|node| node.is_gone)
+        self.nodes.iter().all(|node| node.has_failed)
     }
 
     pub(super) fn records(&self) -> &[PlacedRecord<A>] {
         &self.records
     }
 
-    pub(super) fn record_mut(&mut self, place: usize) -> Option<&mut PlacedRecord<A>> {
-        self.records.get_mut(place)
+    pub(super) fn record_mut(&mut self, index: usize) -> Option<&mut PlacedRecord<A>> {
+        self.records.get_mut(index)
     }
 
     /// Removes the records and keeps the nodes.
     pub(super) fn clear(&mut self) {
         self.records.clear();
-        self.nodes.iter_mut().for_each(Place::reset);
+        self.nodes.iter_mut().for_each(Recipient::reset);
     }
 
     /// Adds a record, which is not assigned to nodes yet.
     pub(super) fn add(&mut self, record: Record) {
         self.records.push(PlacedRecord {
-            replicas: Replicas::new(&record, self.policy.offered_from),
+            replicas: Replicas::new(&record, self.policy.offer_threshold),
             record,
-            progress: Progress::Open,
+            progress: Progress::Unassigned,
             wanted: 0,
-            is_ours: false,
+            is_holder_locally: false,
             stored: None,
         });
     }
 
     /// Assigns the open records whose holders are known to the nodes nearest to them.
-    pub(super) fn assign_open(&mut self) {
+    pub(super) fn assign_all(&mut self) {
         let mut is_first = true;
-        for place in 0..self.records.len() {
-            if self.records[place].progress != Progress::Open {
+        for index in 0..self.records.len() {
+            if self.records[index].progress != Progress::Unassigned {
                 continue;
             }
-            if self.known.contains(self.records[place].record.key()) {
-                self.assign(place);
+            if self.known.contains(self.records[index].record.key()) {
+                self.assign(index);
             } else if is_first {
                 // The lookup went to the first record. If its holders are not known now, they never will be.
-                self.records[place].progress = Progress::Alone;
+                self.records[index].progress = Progress::NeedsLookup;
             }
             is_first = false;
         }
     }
 
     /// Assigns a record to the nodes nearest to it, unless they are a Sybil cluster.
-    fn assign(&mut self, place: usize) {
-        let key = self.records[place].record.key();
+    fn assign(&mut self, index: usize) {
+        let key = self.records[index].record.key();
         let mut nearest: Vec<usize> = (0..self.nodes.len())
-            .filter(|&node| !self.nodes[node].is_gone)
+            .filter(|&node| !self.nodes[node].has_failed)
             .collect();
         nearest.sort_unstable_by_key(|&node| self.distance(node, key));
         nearest.truncate(self.policy.k);
         let distances = nearest.iter().map(|&node| self.distance(node, key));
         if Region::new(key, self.policy.k, self.policy.network_size).is_clustered(distances) {
-            self.records[place].progress = Progress::Alone;
+            self.records[index].progress = Progress::NeedsLookup;
             return;
         }
-        let replicas = self.records[place].record.replicas().of(self.policy.k);
+        let replicas = self.records[index].record.replicas().of(self.policy.k);
         nearest.truncate(replicas);
         // If this node is one of the nearest, its replica counts.
         let own = self.policy.me.map(|me| me.distance(key));
         let farthest = nearest.last().map(|&node| self.distance(node, key));
-        let is_ours = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
+        let is_holder_locally = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
         let at_least = usize::from(nearest.is_empty());
-        nearest.truncate(replicas - usize::from(is_ours));
-        let held = &mut self.records[place];
-        held.progress = Progress::Placed;
-        held.is_ours = is_ours;
-        held.wanted = nearest.len().max(at_least);
+        nearest.truncate(replicas - usize::from(is_holder_locally));
+        let placed = &mut self.records[index];
+        placed.progress = Progress::Assigned;
+        placed.is_holder_locally = is_holder_locally;
+        placed.wanted = nearest.len().max(at_least);
         for node in nearest {
-            self.nodes[node].waiting.push(place);
-            held.replicas.add(self.nodes[node].contact.clone());
+            self.nodes[node].waiting.push(index);
+            placed.replicas.add(self.nodes[node].contact.clone());
         }
     }
 
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
     /// flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
-        let is_ready = |node: &Place<A>| !node.is_gone && node.sent.is_none() && !node.waiting.is_empty();
+        let is_ready =
+            |node: &Recipient<A>| !node.has_failed && node.sent.is_none() && !node.waiting.is_empty();
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
         for node in 0..self.nodes.len() {
             if is_ready(&self.nodes[node])
-                && let Some((places, request)) = self
+                && let Some((indexes, request)) = self
                     .offer_to(node)
                     .or_else(|| may_store.then(|| self.store_at(node)).flatten())
             {
                 let node = &mut self.nodes[node];
-                node.waiting.retain(|place| !places.contains(place));
-                node.sent = Some(places);
+                node.waiting.retain(|index| !indexes.contains(index));
+                node.sent = Some(indexes);
                 return Some((node.contact.clone(), request));
             }
         }
@@ -290,10 +292,10 @@ impl<A: Address> RegionPlacement<A> {
 
     /// The OFFER that a node gets next.
     fn offer_to(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
-        let Place { contact, waiting, .. } = &self.nodes[node];
-        let (mut places, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for &place in waiting {
-            let PlacedRecord { record, replicas, .. } = &mut self.records[place];
+        let Recipient { contact, waiting, .. } = &self.nodes[node];
+        let (mut indexes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for &index in waiting {
+            let PlacedRecord { record, replicas, .. } = &mut self.records[index];
             let next = replicas.next_for(contact.id);
             let Next::Offer(holders) = &next else {
                 continue;
@@ -306,19 +308,19 @@ impl<A: Address> RegionPlacement<A> {
             if entries.len() == MAX_RECORDS || bytes > MAX_OFFERED_BYTES {
                 break;
             }
-            places.push(place);
+            indexes.push(index);
             entries.push(replicas::offer(record, holders.clone()));
             replicas.on_sent(contact.id, &next);
         }
-        (!places.is_empty()).then_some((places, Request::Offer { entries }))
+        (!indexes.is_empty()).then_some((indexes, Request::Offer { entries }))
     }
 
     /// The STORE that a node gets next.
     fn store_at(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
-        let Place { contact, waiting, .. } = &self.nodes[node];
-        let (mut places, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for &place in waiting {
-            let PlacedRecord { record, replicas, .. } = &mut self.records[place];
+        let Recipient { contact, waiting, .. } = &self.nodes[node];
+        let (mut indexes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for &index in waiting {
+            let PlacedRecord { record, replicas, .. } = &mut self.records[index];
             if replicas.next_for(contact.id) != Next::Store {
                 continue;
             }
@@ -326,22 +328,23 @@ impl<A: Address> RegionPlacement<A> {
             if entries.len() == MAX_RECORDS || bytes > MAX_RECORD_BYTES && !entries.is_empty() {
                 break;
             }
-            places.push(place);
+            indexes.push(index);
             entries.push(record.clone().into());
             replicas.on_sent(contact.id, &Next::Store);
         }
-        (!places.is_empty()).then_some((places, Request::Store { entries }))
+        (!indexes.is_empty()).then_some((indexes, Request::Store { entries }))
     }
 
     /// Bytes of the records in STOREs in flight.
     fn bytes_in_flight(&self) -> usize {
-        let bytes = |held: &PlacedRecord<A>| held.replicas.stores_in_flight() * held.record.as_bytes().len();
+        let bytes =
+            |placed: &PlacedRecord<A>| placed.replicas.stores_in_flight() * placed.record.as_bytes().len();
         self.records.iter().map(bytes).sum()
     }
 
     /// Whether at least half of the nodes that were sent records have answered. Fewer than four do not count.
     pub(super) fn is_mostly_answered(&self) -> bool {
-        let count = |wanted: fn(&&Place<A>) -> bool| self.nodes.iter().filter(wanted).count();
+        let count = |wanted: fn(&&Recipient<A>) -> bool| self.nodes.iter().filter(wanted).count();
         let answered = count(|node| node.has_answered);
         let silent = count(|node| node.sent.is_some() && !node.has_answered);
         answered + silent < A_FEW || silent <= answered
@@ -352,54 +355,54 @@ impl<A: Address> RegionPlacement<A> {
         let Some(node) = self.position(id) else { return };
         let sent = self.nodes[node].sent.take();
         self.nodes[node].has_answered = true;
-        for (place, verdict) in sent.into_iter().flatten().zip(verdicts) {
-            let held = self.records.get_mut(place);
-            if held.is_some_and(|held| !held.replicas.on_verdict(id, *verdict)) {
-                self.nodes[node].waiting.push(place);
+        for (index, verdict) in sent.into_iter().flatten().zip(verdicts) {
+            let placed = self.records.get_mut(index);
+            if placed.is_some_and(|placed| !placed.replicas.on_verdict(id, *verdict)) {
+                self.nodes[node].waiting.push(index);
                 continue;
             }
             // Another node has taken its place already if it was abandoned.
             if verdict.declines_key()
-                && !self.nodes[node].is_gone
-                && !self.assign_to_next(place)
-                && let Some(held) = self.records.get_mut(place)
+                && !self.nodes[node].has_failed
+                && !self.assign_to_next(index)
+                && let Some(placed) = self.records.get_mut(index)
             {
                 // There are no further nodes.
-                held.wanted = held.wanted.saturating_sub(1);
+                placed.wanted = placed.wanted.saturating_sub(1);
             }
         }
     }
 
     /// A node has failed: the next nearest nodes get the records that it did not store.
     pub(super) fn on_failure(&mut self, id: NodeId) {
-        let Some(node) = self.position(id).filter(|&node| !self.nodes[node].is_gone) else {
+        let Some(node) = self.position(id).filter(|&node| !self.nodes[node].has_failed) else {
             return;
         };
-        self.nodes[node].is_gone = true;
-        for held in &mut self.records {
-            held.replicas.on_failure(id);
+        self.nodes[node].has_failed = true;
+        for placed in &mut self.records {
+            placed.replicas.on_failure(id);
         }
-        let mut places = core::mem::take(&mut self.nodes[node].waiting);
-        places.extend(self.nodes[node].sent.iter().flatten());
-        for place in places {
-            self.assign_to_next(place);
+        let mut indexes = core::mem::take(&mut self.nodes[node].waiting);
+        indexes.extend(self.nodes[node].sent.iter().flatten());
+        for index in indexes {
+            self.assign_to_next(index);
         }
     }
 
     /// Assigns a record to the next nearest node. False if there is none.
-    fn assign_to_next(&mut self, place: usize) -> bool {
-        let Some(held) = self.records.get(place) else {
+    fn assign_to_next(&mut self, index: usize) -> bool {
+        let Some(placed) = self.records.get(index) else {
             return false;
         };
-        let key = held.record.key();
+        let key = placed.record.key();
         let free = (0..self.nodes.len()).filter(|&other| {
-            !self.nodes[other].is_gone && !held.replicas.contains(self.nodes[other].contact.id)
+            !self.nodes[other].has_failed && !placed.replicas.contains(self.nodes[other].contact.id)
         });
         let Some(next) = free.min_by_key(|&other| self.distance(other, key)) else {
             return false;
         };
-        self.nodes[next].waiting.push(place);
-        self.records[place].replicas.add(self.nodes[next].contact.clone());
+        self.nodes[next].waiting.push(index);
+        self.records[index].replicas.add(self.nodes[next].contact.clone());
         true
     }
 

@@ -19,7 +19,7 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
+use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Signed records of one region that are reported to the application as expiring; further ones are next time.
-const MAX_ENDING: usize = 64;
+const MAX_EXPIRING: usize = 64;
 
 /// Records of one region of which holders have newer versions than this node; further ones are found next time.
 const MAX_OUTDATED: usize = 64;
@@ -48,7 +48,7 @@ pub(crate) struct Publish<A> {
     /// The current region.
     region: Prefix,
     state: State,
-    enough: usize,
+    quorum: usize,
     placement: RegionPlacement<A>,
     /// Indexes of the records that this node's store is writing.
     storing: Vec<usize>,
@@ -71,13 +71,13 @@ enum Origin {
 enum State {
     /// This node's store keeps the records of the application. They are due again soon, until enough nodes have
     /// accepted them, even if the query ends early.
-    Keeping,
+    Pinning,
     LookingUp,
     /// This node's store is to be asked for a page.
     Loading,
     Reading,
     Sending,
-    Over,
+    Done,
 }
 
 /// Selects due records of a region.
@@ -94,7 +94,7 @@ pub(crate) struct DueRegion {
 /// What is known of a region that is being republished.
 #[derive(Debug)]
 pub(crate) struct Republish {
-    about: DueRegion,
+    selection: DueRegion,
     /// The last record that was read.
     read: Option<Slot>,
     /// Pages that were read.
@@ -102,12 +102,12 @@ pub(crate) struct Republish {
     /// Records that need a lookup of their own.
     pub(crate) alone: Vec<Record>,
     /// Signed records that expire before they are due again and that only their owner can renew, at most
-    /// [`MAX_ENDING`].
-    pub(crate) ending: Vec<Record>,
+    /// [`MAX_EXPIRING`].
+    pub(crate) expiring: Vec<Record>,
     /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
     pub(crate) outdated: Vec<Key>,
     /// Whether this node's store failed to note due times, so that published records are still due.
-    pub(crate) is_refused: bool,
+    pub(crate) has_store_failed: bool,
     /// Records that were published and noted.
     pub(crate) records: u64,
     /// The longest delay after a due time.
@@ -130,10 +130,10 @@ pub(crate) enum NextRepublish {
 impl Republish {
     /// Whether a signed record has less than its original lifetime left, because its owner did not renew it. One with a
     /// longer lifetime than others need not be signed each time.
-    fn is_ending(&self, record: &Record) -> bool {
+    fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
-            record.expiry() < self.about.now + lifetime.min(crate::RENEWED_LIFETIME)
+            record.expiry() < self.selection.now + lifetime.min(crate::RENEWED_LIFETIME)
         })
     }
 }
@@ -142,7 +142,7 @@ impl<A: Address> Publish<A> {
     /// Publishes records of the application, and first those of a region.
     pub(crate) fn given(region: Prefix, records: Vec<Record>, pin: bool, policy: PlacementPolicy) -> Self {
         let state = match pin {
-            true => State::Keeping,
+            true => State::Pinning,
             false => State::LookingUp,
         };
         let mut task = Self::new(Origin::Application { pin }, region, state, policy);
@@ -151,19 +151,19 @@ impl<A: Address> Publish<A> {
     }
 
     /// Publishes the due records of a region again.
-    pub(crate) fn due(about: DueRegion, policy: PlacementPolicy) -> Self {
+    pub(crate) fn due(selection: DueRegion, policy: PlacementPolicy) -> Self {
         let republish = Republish {
-            about,
+            selection,
             read: None,
             pages: 0,
             alone: Vec::new(),
-            ending: Vec::new(),
+            expiring: Vec::new(),
             outdated: Vec::new(),
-            is_refused: false,
+            has_store_failed: false,
             records: 0,
             late_by: Duration::ZERO,
         };
-        Self::new(Origin::Due(republish), about.prefix, State::LookingUp, policy)
+        Self::new(Origin::Due(republish), selection.prefix, State::LookingUp, policy)
     }
 
     const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
@@ -171,7 +171,7 @@ impl<A: Address> Publish<A> {
             origin,
             region,
             state,
-            enough: policy.enough,
+            quorum: policy.quorum,
             placement: RegionPlacement::new(policy),
             storing: Vec::new(),
         }
@@ -188,7 +188,7 @@ impl<A: Address> Publish<A> {
             Origin::Due(_) => self.region.contains(key),
             Origin::Application { pin } => {
                 let mut records = self.placement.records().iter();
-                *pin && records.any(|held| held.record.key() == key)
+                *pin && records.any(|placed| placed.record.key() == key)
             }
         }
     }
@@ -202,11 +202,11 @@ impl<A: Address> Publish<A> {
     }
 
     /// Writes some records to this node's store, which then notes when they are due next.
-    fn store(&mut self, places: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
+    fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
         let records = self.placement.records();
-        let entries = places.iter().map(|&place| records[place].record.clone().into());
+        let entries = indexes.iter().map(|&index| records[index].record.clone().into());
         let entries = entries.collect();
-        self.storing = places;
+        self.storing = indexes;
         match self.origin {
             Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
             Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
@@ -214,33 +214,33 @@ impl<A: Address> Publish<A> {
     }
 
     /// Whether this node's store has to note a record when all of its nodes have replied.
-    fn must_note(&self, held: &PlacedRecord<A>) -> bool {
+    fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
         match self.origin {
-            Origin::Application { pin: true } => held.is_stored(),
-            Origin::Application { pin: false } => held.is_ours,
+            Origin::Application { pin: true } => placed.is_stored(),
+            Origin::Application { pin: false } => placed.is_holder_locally,
             Origin::Due(_) => true,
         }
     }
 
     /// Notes finished records in this node's store: together those that are due at the same time.
-    fn note_settled(&mut self) -> Option<QueryAction<A>> {
+    fn write_settled(&mut self) -> Option<QueryAction<A>> {
         if !self.storing.is_empty() {
             return None;
         }
         let records = self.placement.records().iter().enumerate();
-        let settled = records.filter(|(_, held)| held.is_settled() && self.must_note(held));
+        let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
         let mut settled = settled
-            .map(|(place, held)| (place, self.next_republish(held)))
+            .map(|(index, placed)| (index, self.next_republish(placed)))
             .peekable();
         let when = settled.peek()?.1;
         let same = settled.filter(|(_, other)| *other == when).take(MAX_RECORDS);
-        let places = same.map(|(place, _)| place).collect();
-        Some(self.store(places, when))
+        let indexes = same.map(|(index, _)| index).collect();
+        Some(self.store(indexes, when))
     }
 
-    fn next_republish(&self, held: &PlacedRecord<A>) -> NextRepublish {
-        match (held.next_republish(self.enough), &self.origin) {
-            (NextRepublish::Normal, Origin::Due(due)) if due.is_ending(&held.record) => {
+    fn next_republish(&self, placed: &PlacedRecord<A>) -> NextRepublish {
+        match (placed.next_republish(self.quorum), &self.origin) {
+            (NextRepublish::Normal, Origin::Due(due)) if due.is_expiring(&placed.record) => {
                 NextRepublish::Expiring
             }
             (when, _) => when,
@@ -249,9 +249,9 @@ impl<A: Address> Publish<A> {
 
     /// Whether all records of the region or page have reached their nodes and are noted.
     fn is_complete(&self) -> bool {
-        let is_complete = |held: &PlacedRecord<A>| match held.progress {
-            Progress::Placed => held.is_settled() && !self.must_note(held),
-            Progress::Open | Progress::Noted | Progress::Alone => true,
+        let is_complete = |placed: &PlacedRecord<A>| match placed.progress {
+            Progress::Assigned => placed.is_settled() && !self.must_write(placed),
+            Progress::Unassigned | Progress::Rescheduled | Progress::NeedsLookup => true,
         };
         self.storing.is_empty() && self.placement.records().iter().all(is_complete)
     }
@@ -261,23 +261,25 @@ impl<A: Address> Publish<A> {
         let records = self.placement.records();
         match &mut self.origin {
             Origin::Application { .. } => {
-                let open = records.iter().find(|held| held.progress == Progress::Open);
-                let key = open.map(|held| held.record.key());
+                let open = records
+                    .iter()
+                    .find(|placed| placed.progress == Progress::Unassigned);
+                let key = open.map(|placed| placed.record.key());
                 self.state = match key {
                     Some(_) => State::LookingUp,
-                    None => State::Over,
+                    None => State::Done,
                 };
                 key.map(QueryAction::FindRegion)
             }
             Origin::Due(due) => {
-                let outdated = records.iter().filter(|held| held.is_outdated());
+                let outdated = records.iter().filter(|placed| placed.is_outdated());
                 let room = MAX_OUTDATED - due.outdated.len();
                 due.outdated
-                    .extend(outdated.map(|held| held.record.key()).take(room));
+                    .extend(outdated.map(|placed| placed.record.key()).take(room));
                 self.placement.clear();
                 self.state = match due.pages < MAX_PAGES {
                     true => State::Loading,
-                    false => State::Over,
+                    false => State::Done,
                 };
                 None
             }
@@ -290,7 +292,7 @@ impl<A: Address> Publish<A> {
             return;
         };
         self.state = match page.is_empty() {
-            true => State::Over,
+            true => State::Done,
             false => State::Sending,
         };
         let mut bytes = 0;
@@ -301,20 +303,20 @@ impl<A: Address> Publish<A> {
                 break;
             }
             republish.read = Some(record.slot());
-            let late_by = Duration::from_secs(republish.about.now.secs_since(due));
+            let late_by = Duration::from_secs(republish.selection.now.secs_since(due));
             republish.late_by = republish.late_by.max(late_by);
             self.placement.add(record);
         }
-        self.placement.assign_open();
-        for held in self.placement.records() {
-            let record = &held.record;
-            if held.progress == Progress::Alone {
+        self.placement.assign_all();
+        for placed in self.placement.records() {
+            let record = &placed.record;
+            if placed.progress == Progress::NeedsLookup {
                 republish.alone.push(record.clone());
-            } else if republish.is_ending(record)
+            } else if republish.is_expiring(record)
                 && !record.is_tombstone()
-                && republish.ending.len() < MAX_ENDING
+                && republish.expiring.len() < MAX_EXPIRING
             {
-                republish.ending.push(record.clone());
+                republish.expiring.push(record.clone());
             }
         }
     }
@@ -324,13 +326,13 @@ impl<A: Address> QueryTask<A> for Publish<A> {
     fn next(&mut self, mut lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
         loop {
             match self.state {
-                State::Keeping if !self.storing.is_empty() => return QueryAction::Wait,
-                State::Keeping => {
+                State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
+                State::Pinning => {
                     let records = self.placement.records().iter().enumerate();
-                    let unasked = records.filter(|(_, held)| held.stored.is_none());
-                    let places: Vec<usize> = unasked.map(|(place, _)| place).take(MAX_RECORDS).collect();
-                    if !places.is_empty() {
-                        return self.store(places, NextRepublish::Retry);
+                    let unasked = records.filter(|(_, placed)| placed.stored.is_none());
+                    let indexes: Vec<usize> = unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
+                    if !indexes.is_empty() {
+                        return self.store(indexes, NextRepublish::Retry);
                     }
                     self.state = State::LookingUp;
                 }
@@ -345,10 +347,10 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     }
                     self.state = match self.origin {
                         Origin::Application { .. } => State::Sending,
-                        Origin::Due(_) if self.placement.has_no_nodes() => State::Over,
+                        Origin::Due(_) if self.placement.has_no_nodes() => State::Done,
                         Origin::Due(_) => State::Loading,
                     };
-                    self.placement.assign_open();
+                    self.placement.assign_all();
                 }
                 State::Loading => {
                     let Origin::Due(due) = &mut self.origin else {
@@ -360,15 +362,15 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         // Due records of the rest of the region stay due, and follow next.
                         within: self.placement.known(),
                         after: due.read,
-                        by: due.about.by,
-                        or_from: due.about.or_from,
+                        by: due.selection.by,
+                        or_from: due.selection.or_from,
                         limit: MAX_RECORDS,
                         own: true,
                     }));
                 }
                 State::Reading => return QueryAction::Wait,
                 State::Sending => {
-                    if let Some(action) = self.note_settled() {
+                    if let Some(action) = self.write_settled() {
                         return action;
                     }
                     if let Some((contact, request)) = self.placement.next() {
@@ -381,7 +383,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                         return action;
                     }
                 }
-                State::Over => return QueryAction::Finish,
+                State::Done => return QueryAction::Finish,
             }
         }
     }
@@ -391,7 +393,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         from: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, .. } => {
                 self.placement.on_verdicts(from.id, &verdicts);
@@ -421,7 +423,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let storing = core::mem::take(&mut self.storing);
         if let Origin::Due(due) = &mut self.origin {
             if !reply.has_stored() {
-                (due.is_refused, self.state) = (true, State::Over);
+                (due.has_store_failed, self.state) = (true, State::Done);
                 return;
             }
             due.records += storing.len() as u64;
@@ -431,17 +433,17 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             _ => Vec::new(),
         };
         let mut verdicts = verdicts.into_iter();
-        for place in storing {
+        for index in storing {
             let verdict = verdicts.next().unwrap_or(Verdict::Failed);
-            let Some(held) = self.placement.record_mut(place) else {
+            let Some(placed) = self.placement.record_mut(index) else {
                 continue;
             };
             // A kept record stays kept, even if the store failed to note its next due time.
-            if !held.is_stored() {
-                held.stored = Some(verdict);
+            if !placed.is_stored() {
+                placed.stored = Some(verdict);
             }
-            if held.progress == Progress::Placed {
-                held.progress = Progress::Noted;
+            if placed.progress == Progress::Assigned {
+                placed.progress = Progress::Rescheduled;
             }
         }
     }
@@ -455,16 +457,16 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let Origin::Application { pin } = self.origin else {
             return None;
         };
-        let placement = |held: &PlacedRecord<A>| {
-            let (holders, refused) = held.replicas.replies();
+        let placement = |placed: &PlacedRecord<A>| {
+            let (holders, refused) = placed.replicas.replies();
             Placement {
                 stored: outcome::Stored {
                     holders,
                     refused,
-                    local: held.is_ours && held.is_stored(),
-                    pinned: held.stored.filter(|_| pin),
+                    local: placed.is_holder_locally && placed.is_stored(),
+                    pinned: placed.stored.filter(|_| pin),
                 },
-                alone: matches!(held.progress, Progress::Open | Progress::Alone),
+                alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
             }
         };
         let placements: Vec<_> = self.placement.records().iter().map(placement).collect();
@@ -473,7 +475,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 || !placement.stored.holders.is_empty()
                 || !placement.stored.refused.is_empty()
         };
-        let is_alone = |held: &PlacedRecord<A>| held.progress == Progress::Alone;
+        let is_alone = |placed: &PlacedRecord<A>| placed.progress == Progress::NeedsLookup;
         let has_result = placements.is_empty()
             || placements.iter().any(is_known)
             || self.placement.records().iter().any(is_alone);

@@ -29,7 +29,7 @@ const MAX_PARTS: u32 = 4;
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
 /// Up to this number, nodes are never a cluster: see [`Region::is_cluster`].
-const NEVER_A_CLUSTER: usize = 6;
+const CLUSTER_THRESHOLD: usize = 6;
 
 /// The region of a key, and how many parts of it were looked up.
 #[derive(Debug, Clone, Copy)]
@@ -53,14 +53,14 @@ impl Region {
     }
 
     /// Whether the query goes beyond the k nearest.
-    pub(crate) const fn is_wide(&self) -> bool {
+    pub(crate) const fn is_probing(&self) -> bool {
         self.parts > 0
     }
 
     /// Whether the results of a lookup of the key lie closer together than chance explains.
     pub(crate) fn has_clustered_results<A: Address>(&self, lookup: &Lookup<A>) -> bool {
         // So few results prove nothing, but the candidates around them do.
-        if self.k <= NEVER_A_CLUSTER {
+        if self.k <= CLUSTER_THRESHOLD {
             return self.has_clustered_candidates(lookup);
         }
         let farthest = lookup.results().enumerate().last();
@@ -122,7 +122,7 @@ impl Region {
     }
 
     /// The most nodes that store a record.
-    pub(crate) const fn room(&self) -> usize {
+    pub(crate) const fn max_holders(&self) -> usize {
         self.k.saturating_mul(MAX_HOLDERS_PER_TWO_RESULTS) / 2
     }
 

@@ -42,7 +42,7 @@ struct Replica<A> {
     /// Whether the node has answered any message about the record.
     has_answered: bool,
     /// Whether the node has failed.
-    is_gone: bool,
+    has_failed: bool,
     /// The node's final answer.
     verdict: Option<Verdict>,
 }
@@ -71,10 +71,10 @@ pub(super) enum Next {
 }
 
 impl<A: Address> Replicas<A> {
-    /// No replicas yet. Immutable records of at least `offered_from` bytes are offered before they are sent.
-    pub(super) fn new(record: &Record, offered_from: usize) -> Self {
+    /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
+    pub(super) fn new(record: &Record, offer_threshold: usize) -> Self {
         Self {
-            is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offered_from,
+            is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offer_threshold,
             replicas: Vec::new(),
         }
     }
@@ -87,7 +87,7 @@ impl<A: Address> Replicas<A> {
                 sent: Sent::Nothing,
                 is_in_flight: false,
                 has_answered: false,
-                is_gone: false,
+                has_failed: false,
                 verdict: None,
             });
         }
@@ -131,26 +131,27 @@ impl<A: Address> Replicas<A> {
     /// Whether each node has given its final answer or failed.
     pub(super) fn is_settled(&self) -> bool {
         let mut replicas = self.replicas.iter();
-        replicas.all(|replica| replica.verdict.is_some() || replica.is_gone)
+        replicas.all(|replica| replica.verdict.is_some() || replica.has_failed)
     }
 
     /// The number of nodes that have not failed before their final answer.
     pub(super) fn len(&self) -> usize {
-        let counts = |replica: &&Replica<A>| !replica.is_gone || replica.verdict.is_some();
+        let counts = |replica: &&Replica<A>| !replica.has_failed || replica.verdict.is_some();
         self.replicas.iter().filter(counts).count()
     }
 
     /// How many of these have answered any message about the record.
     pub(super) fn answered(&self) -> usize {
-        let counts =
-            |replica: &&Replica<A>| replica.has_answered && (!replica.is_gone || replica.verdict.is_some());
+        let counts = |replica: &&Replica<A>| {
+            replica.has_answered && (!replica.has_failed || replica.verdict.is_some())
+        };
         self.replicas.iter().filter(counts).count()
     }
 
     /// Whether a node wants the record that it was offered.
     pub(super) fn is_waiting(&self, node: NodeId) -> bool {
         self.get(node)
-            .is_some_and(|replica| !replica.is_in_flight && !replica.is_gone && replica.verdict.is_none())
+            .is_some_and(|replica| !replica.is_in_flight && !replica.has_failed && replica.verdict.is_none())
     }
 
     /// STOREs of the record that were not answered yet.
@@ -160,7 +161,7 @@ impl<A: Address> Replicas<A> {
 
     fn in_flight(&self, sent: Sent) -> impl Iterator<Item = &Replica<A>> {
         let is_counted =
-            move |replica: &&Replica<A>| replica.is_in_flight && !replica.is_gone && replica.sent == sent;
+            move |replica: &&Replica<A>| replica.is_in_flight && !replica.has_failed && replica.sent == sent;
         self.replicas.iter().filter(is_counted)
     }
 
@@ -170,7 +171,7 @@ impl<A: Address> Replicas<A> {
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
-        let alive = self.replicas.iter().filter(|replica| !replica.is_gone);
+        let alive = self.replicas.iter().filter(|replica| !replica.has_failed);
         let stored = alive.filter(|replica| {
             replica
                 .verdict
@@ -235,7 +236,7 @@ impl<A: Address> Replicas<A> {
         let Some(replica) = self.get_mut(node) else {
             return false;
         };
-        replica.is_gone = true;
+        replica.has_failed = true;
         replica.is_in_flight && replica.verdict.is_none()
     }
 }

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask};
+use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
 use crate::{Address, Contact, Duration, Event, MAX_CLOSER, QueryError, Request, Response, outcome};
 
@@ -54,7 +54,7 @@ impl<A: Address> QueryTask<A> for SingleRequest<A> {
         _: &Contact<A>,
         response: Response<A>,
         took: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         self.response = Some((response, took));
         Ok(Vec::new().into())
     }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use super::replicas::{self, Next, Replicas};
 use super::{
-    InvalidResponse, Learned, NextRepublish, PlacementPolicy, QueryAction, QueryEnd, QueryTask, Region,
+    Hints, InvalidResponse, NextRepublish, PlacementPolicy, QueryAction, QueryEnd, QueryTask, Region,
 };
 use crate::lookup::{A_FEW, Lookup, Step};
 use crate::record::{Kind, Record};
@@ -24,18 +24,18 @@ pub(crate) struct StoreTask<A> {
     record: Record,
     /// Store only if no later version than this is held, 0 for none.
     expected: Option<u64>,
-    role: StoreReason,
+    reason: StoreReason,
     local: Local,
     /// Whether this node is one of the k nearest; known once the region is.
-    counts: bool,
+    is_holder: bool,
     /// This node's id, if this node stores for others.
     me: Option<NodeId>,
     results: usize,
     replicas: Replicas<A>,
     /// Nodes that get the record without a lookup.
-    given: Vec<Contact<A>>,
+    recipients: Vec<Contact<A>>,
     /// Acknowledgements of the k nearest after which the application need not wait.
-    enough: usize,
+    quorum: usize,
     region: Region,
 }
 
@@ -63,26 +63,26 @@ impl<A: Address> StoreTask<A> {
     pub(crate) fn new(
         record: Record,
         expected: Option<u64>,
-        role: StoreReason,
+        reason: StoreReason,
         policy: &PlacementPolicy,
-        enough: usize,
+        quorum: usize,
         region: Region,
     ) -> Self {
-        let offered_from = match expected {
+        let offer_threshold = match expected {
             // Only a holder that has the record can compare it.
             Some(_) => usize::MAX,
-            None => policy.offered_from,
+            None => policy.offer_threshold,
         };
         Self {
-            replicas: Replicas::new(&record, offered_from),
+            replicas: Replicas::new(&record, offer_threshold),
             expected,
-            role,
+            reason,
             local: Local::Unasked,
-            counts: false,
+            is_holder: false,
             me: policy.me,
             results: record.replicas().of(policy.k),
-            given: Vec::new(),
-            enough,
+            recipients: Vec::new(),
+            quorum,
             record,
             region,
         }
@@ -95,23 +95,23 @@ impl<A: Address> StoreTask<A> {
             replicas: Replicas::new(&record, usize::MAX),
             record,
             expected: None,
-            role: StoreReason::Repair,
+            reason: StoreReason::Repair,
             local: Local::Answered(None),
-            counts: false,
+            is_holder: false,
             me: None,
             results: 0,
-            given: holders,
-            enough: usize::MAX,
+            recipients: holders,
+            quorum: usize::MAX,
         }
     }
 
-    pub(crate) const fn role(&self) -> StoreReason {
-        self.role
+    pub(crate) const fn reason(&self) -> StoreReason {
+        self.reason
     }
 
     /// Whether this node's store has noted when the record is due next; else it is still due.
-    pub(crate) fn is_noted(&self) -> bool {
-        matches!(self.local, Local::Answered(Some(said)) if said.is_acknowledgement())
+    pub(crate) fn is_stored_locally(&self) -> bool {
+        matches!(self.local, Local::Answered(Some(verdict)) if verdict.is_acknowledgement())
     }
 
     pub(crate) const fn key(&self) -> Key {
@@ -122,7 +122,7 @@ impl<A: Address> StoreTask<A> {
     /// first, because most contacts that the cluster names do not exist or belong to it.
     fn may_store(&self, lookup: &Lookup<A>, id: NodeId) -> bool {
         let arrived = lookup.has_converged() || lookup.is_in_region(id);
-        arrived && !self.region.is_wide() && !self.region.has_clustered_candidates(lookup)
+        arrived && !self.region.is_probing() && !self.region.has_clustered_candidates(lookup)
     }
 
     /// The k nearest are known: those that do not have the record get it, this node's store included.
@@ -133,29 +133,29 @@ impl<A: Address> StoreTask<A> {
         if let Some(contact) = missing {
             return self.attempt(contact);
         }
-        if let Some(todo) = lookup.results().find_map(|contact| self.supply(contact)) {
-            return todo;
+        if let Some(action) = lookup.results().find_map(|contact| self.supply(contact)) {
+            return action;
         }
-        self.counts = self.me.is_some_and(|me| {
+        self.is_holder = self.me.is_some_and(|me| {
             let own = me.distance(lookup.target());
             let nearer = |contact: &Contact<A>| contact.id.distance(lookup.target()) < own;
             lookup.results().filter(nearer).count() < self.results
         });
         if self.local == Local::Unasked {
-            let own = match self.role {
+            let own = match self.reason {
                 StoreReason::Publish { pin: true } | StoreReason::Replicate => Some(true),
-                StoreReason::Publish { pin: false } => self.counts.then_some(false),
+                StoreReason::Publish { pin: false } => self.is_holder.then_some(false),
                 StoreReason::Repair => None,
             };
             if let Some(own) = own {
                 self.local = Local::Asked;
                 // If this node is no holder, its copy proves nothing about other versions.
-                return self.put(own, self.expected.filter(|_| self.counts));
+                return self.put(own, self.expected.filter(|_| self.is_holder));
             }
             self.local = Local::Answered(None);
         }
         match self.local {
-            Local::Answered(_) if idle && self.region.has_clustered_results(lookup) => self.sybil_defence(),
+            Local::Answered(_) if idle && self.region.has_clustered_results(lookup) => self.probe_next_part(),
             Local::Answered(_) if idle => QueryAction::Finish,
             Local::Answered(_) | Local::Asked | Local::Unasked => QueryAction::Wait,
         }
@@ -167,14 +167,14 @@ impl<A: Address> StoreTask<A> {
             .results()
             .find(|contact| self.region.wants(contact.id) && !self.replicas.contains(contact.id));
         match missing {
-            Some(contact) if self.replicas.len() < self.region.room() => self.attempt(contact),
-            None if idle => self.sybil_defence(),
+            Some(contact) if self.replicas.len() < self.region.max_holders() => self.attempt(contact),
+            None if idle => self.probe_next_part(),
             Some(_) if idle => QueryAction::Finish,
             Some(_) | None => QueryAction::Wait,
         }
     }
 
-    fn sybil_defence(&mut self) -> QueryAction<A> {
+    fn probe_next_part(&mut self) -> QueryAction<A> {
         match self.region.next_part() {
             Some(bucket) => QueryAction::ProbeRegion { bucket },
             None => QueryAction::Finish,
@@ -207,7 +207,7 @@ impl<A: Address> StoreTask<A> {
         self.replicas.add(contact.clone());
         let next = match self.replicas.next_for(id) {
             // Sybil nodes may claim to hold the value, so that other nodes could not fetch it there.
-            _ if self.region.is_wide() => Next::Store,
+            _ if self.region.is_probing() => Next::Store,
             // It is asked again when others have answered.
             Next::Wait => Next::Offer(Vec::new()),
             next => next,
@@ -238,7 +238,7 @@ impl<A: Address> StoreTask<A> {
 
 impl<A: Address> QueryTask<A> for StoreTask<A> {
     fn next(&mut self, lookup: Option<&mut Lookup<A>>, idle: bool) -> QueryAction<A> {
-        if let Some(contact) = self.given.pop() {
+        if let Some(contact) = self.recipients.pop() {
             return self.attempt(contact);
         }
         let Some(lookup) = lookup else {
@@ -250,7 +250,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         };
         // This node's copy is written at once, before an early end of the query. With `expected` the nearest nodes
         // decide first.
-        if self.role == (StoreReason::Publish { pin: true })
+        if self.reason == (StoreReason::Publish { pin: true })
             && self.local == Local::Unasked
             && self.expected.is_none()
         {
@@ -261,7 +261,7 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
             Step::Ask(contact) if self.may_store(lookup, contact.id) => self.attempt(contact),
             Step::Ask(contact) => QueryAction::find_node(contact, lookup),
             Step::Wait => QueryAction::Wait,
-            Step::Done if self.region.is_wide() => self.complete_part(lookup, idle),
+            Step::Done if self.region.is_probing() => self.complete_part(lookup, idle),
             Step::Done => self.complete(lookup, idle),
         }
     }
@@ -271,13 +271,13 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
         from: &Contact<A>,
         response: Response<A>,
         _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    ) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, closer } => {
                 let verdict = *verdicts.first().ok_or(InvalidResponse)?;
                 self.replicas.on_verdict(from.id, verdict);
                 let is_no_result = verdict.declines_key();
-                Ok(Learned { closer, is_no_result })
+                Ok(Hints { closer, is_no_result })
             }
             Response::Nodes {
                 closer,
@@ -305,23 +305,23 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     /// If the k nearest are a Sybil cluster, the application has to wait for the region.
-    fn has_enough(&self, lookup: Option<&Lookup<A>>) -> bool {
-        let Some(lookup) = lookup.filter(|_| self.replicas.len() >= self.enough) else {
+    fn has_quorum(&self, lookup: Option<&Lookup<A>>) -> bool {
+        let Some(lookup) = lookup.filter(|_| self.replicas.len() >= self.quorum) else {
             return false;
         };
-        if self.region.is_wide() || self.region.has_clustered_candidates(lookup) {
+        if self.region.is_probing() || self.region.has_clustered_candidates(lookup) {
             return false;
         }
         // A peer that is late was sent the record and is likely dead. It counts as one of the k nearest only for
         // mutable records, of which a reader must find the newest version.
         let versions = self.record.kind() == Kind::Mutable;
-        let counts = |id: NodeId| match versions {
+        let is_holder = |id: NodeId| match versions {
             true => lookup.is_among_nearest(id),
             false => lookup.is_among_nearest_in_time(id),
         };
-        let pinned = self.role != (StoreReason::Publish { pin: true }) || self.is_noted();
-        let holders = self.replicas.holders().filter(|holder| counts(holder.id));
-        pinned && holders.count() >= self.enough
+        let pinned = self.reason != (StoreReason::Publish { pin: true }) || self.is_stored_locally();
+        let holders = self.replicas.holders().filter(|holder| is_holder(holder.id));
+        pinned && holders.count() >= self.quorum
     }
 
     /// A few responses do not show whether the others are late.
@@ -334,9 +334,9 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     }
 
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let local = self.is_noted() && self.counts;
-        let pinned = match (self.role, self.local) {
-            (StoreReason::Publish { pin: true }, Local::Answered(said)) => said,
+        let local = self.is_stored_locally() && self.is_holder;
+        let pinned = match (self.reason, self.local) {
+            (StoreReason::Publish { pin: true }, Local::Answered(verdict)) => verdict,
             _ => None,
         };
         let (holders, refused) = self.replicas.replies();

@@ -31,7 +31,7 @@ struct World {
 
 /// What a query did.
 #[derive(Default)]
-struct Deeds {
+struct Activity {
     stores: Vec<NodeId>,
     requests: usize,
     parts: usize,
@@ -73,20 +73,20 @@ impl World {
     }
 
     fn network_size() -> NetworkSize {
-        let mut network_size = NetworkSize::guess(1, Distance::from_limbs([u64::MAX; 4]));
+        let mut network_size = NetworkSize::from_neighbours(1, Distance::from_limbs([u64::MAX; 4]));
         (network_size.nodes, network_size.low, network_size.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
         network_size
     }
 
     /// The contacts that a node returns as nearest to a point.
-    fn told_by(&self, teller: NodeId, target: Key) -> Vec<Contact<u32>> {
+    fn answered_by(&self, peer: NodeId, target: Key) -> Vec<Contact<u32>> {
         let mut known = self.sybils.clone();
-        known.extend(if self.sybils.contains(&teller) {
+        known.extend(if self.sybils.contains(&peer) {
             &self.made_up
         } else {
             &self.honest
         });
-        known.retain(|&id| id != teller);
+        known.retain(|&id| id != peer);
         known.sort_unstable_by_key(|id| id.distance(target));
         known.truncate(K);
         known.into_iter().map(|id| Contact::new(id, 0)).collect()
@@ -103,33 +103,33 @@ impl World {
         Lookup::new(LOCAL, target, config, seeds)
     }
 
-    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Deeds, Result<T, QueryError>) {
+    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Activity, Result<T, QueryError>) {
         let mut query = Query {
             id: Some(QueryId(1)),
-            released: false,
+            is_reported: false,
             started: Instant::ZERO,
             progress: Instant::ZERO,
-            pace: Pace::default(),
-            effort: QueryStats::default(),
+            transfer_times: TransferTimes::default(),
+            stats: QueryStats::default(),
             requests: Vec::new(),
             lookup: Some(self.lookup(self.key())),
             task,
         };
-        let (mut deeds, mut under_way) = (Deeds::default(), VecDeque::new());
+        let (mut activity, mut in_flight) = (Activity::default(), VecDeque::new());
         loop {
             match query.next() {
                 QueryAction::Ask(contact, request) => {
-                    deeds.requests += 1;
-                    let handle = Handle::from_u64(deeds.requests as u64);
+                    activity.requests += 1;
+                    let handle = Handle::from_u64(activity.requests as u64);
                     query.requests.push(handle);
-                    under_way.push_back((handle, contact, request));
+                    in_flight.push_back((handle, contact, request));
                 }
                 QueryAction::Get(_) => query.on_store_reply(StoreReply::Found {
                     found: Vec::new(),
                     next: None,
                 }),
                 QueryAction::ProbeRegion { bucket } => {
-                    deeds.parts += 1;
+                    activity.parts += 1;
                     let radius = query.region().expect("it is for a key").radius();
                     let mut distance = self.rng.distance_in_bucket(bucket);
                     while distance > radius {
@@ -138,10 +138,10 @@ impl World {
                     query.lookup = Some(self.lookup(self.key().at(distance)));
                 }
                 QueryAction::Wait => {
-                    let (handle, contact, request) = under_way.pop_front().expect("something to wait for");
+                    let (handle, contact, request) = in_flight.pop_front().expect("something to wait for");
                     query.requests.retain(|&other| other != handle);
                     if let Request::Store { .. } = request {
-                        deeds.stores.push(contact.id);
+                        activity.stores.push(contact.id);
                     }
                     match self.answer(contact.id, request) {
                         Some(response) => query
@@ -152,7 +152,7 @@ impl World {
                 }
                 QueryAction::Finish => {
                     let finished = query.event(K, Instant::ZERO).and_then(Event::finished);
-                    return (deeds, finished.expect("the outcome of this task").result);
+                    return (activity, finished.expect("the outcome of this task").result);
                 }
                 QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
@@ -176,7 +176,7 @@ impl World {
                 unreachable!("no query here pings or compares")
             }
             Request::FindNode { target, .. } => Response::Nodes {
-                closer: self.told_by(id, target),
+                closer: self.answered_by(id, target),
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
@@ -185,7 +185,7 @@ impl World {
                     false => Vec::new(),
                 },
                 next: None,
-                closer: self.told_by(id, key),
+                closer: self.answered_by(id, key),
             },
             Request::Store { .. } => {
                 if !self.sybils.contains(&id) {
@@ -193,13 +193,13 @@ impl World {
                 }
                 Response::Stored {
                     verdicts: vec![Verdict::Stored],
-                    closer: self.told_by(id, key),
+                    closer: self.answered_by(id, key),
                 }
             }
         })
     }
 
-    fn put(&mut self, network_size: Option<NetworkSize>) -> Deeds {
+    fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
         let region = Region::new(self.key(), K, network_size);
         let role = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
@@ -207,14 +207,14 @@ impl World {
             me: None,
             network_size,
             bytes_in_flight: usize::MAX,
-            offered_from: usize::MAX,
-            enough: K,
+            offer_threshold: usize::MAX,
+            quorum: K,
         };
         let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX, region);
         self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 
-    fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Deeds, usize) {
+    fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Activity, usize) {
         let ask = FindValue {
             key: self.key(),
             kind: Kind::Immutable,
@@ -225,8 +225,8 @@ impl World {
         let region = Region::new(self.key(), K, network_size);
         let task = FindValueTask::new(ask, read, region);
         match self.run(Task::FindValue(task)) {
-            (deeds, Ok(outcome::Found { records, .. })) => (deeds, records.len()),
-            (deeds, _) => (deeds, 0),
+            (activity, Ok(outcome::Found { records, .. })) => (activity, records.len()),
+            (activity, _) => (activity, 0),
         }
     }
 

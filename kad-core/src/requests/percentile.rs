@@ -17,11 +17,11 @@ pub(super) struct Percentile<const PERCENT: u32> {
 }
 
 /// The largest step, in usual steps. A larger one would overshoot, and live peers would be late.
-const MOST_HURRY: u32 = 8;
+const STEP_FACTOR_LIMIT: u32 = 8;
 
 impl<const PERCENT: u32> Percentile<PERCENT> {
     /// Adds a sample with steps of constant size.
-    pub(super) fn sample_calmly(&mut self, sample: Duration) {
+    pub(super) fn sample_steadily(&mut self, sample: Duration) {
         self.run = 0;
         self.sample(sample);
     }
@@ -39,8 +39,8 @@ impl<const PERCENT: u32> Percentile<PERCENT> {
         self.run = if above { 0 } else { self.run.saturating_add(1) };
         // One run in twelve is longer than this by chance.
         let long = 250 / others;
-        let hurry = (1 + self.run.saturating_sub(long) / (long / 6).max(1)).min(MOST_HURRY);
-        let step = u64::from((self.estimate / 16).max(20)) * u64::from(others) * u64::from(hurry) / 100;
+        let factor = (1 + self.run.saturating_sub(long) / (long / 6).max(1)).min(STEP_FACTOR_LIMIT);
+        let step = u64::from((self.estimate / 16).max(20)) * u64::from(others) * u64::from(factor) / 100;
         let step = u32::try_from(step).unwrap_or(u32::MAX);
         self.estimate = match above {
             true => self.estimate.saturating_add(step).min(sample),

@@ -1,7 +1,7 @@
 //! How long responses take, and so how long to wait for one.
 
 use super::percentile::Percentile;
-use super::{Asked, OFFER_TIMEOUT};
+use super::{OFFER_TIMEOUT, RequestKind};
 use crate::table::Entry;
 use crate::{Address, Duration, Instant, RequestTimeouts};
 
@@ -19,11 +19,11 @@ pub(crate) struct Deadlines {
 
 impl Deadlines {
     /// The same for a request that may wait in the queue of this node's own uplink, which says nothing about the peer.
-    pub(crate) fn behind_others(self) -> Self {
+    pub(crate) fn with_queue_delay(self) -> Self {
         Self {
-            hedge: self.hedge + BEHIND_OTHERS,
-            abandon: self.abandon + BEHIND_OTHERS,
-            fail: self.fail + BEHIND_OTHERS,
+            hedge: self.hedge + UPLINK_QUEUE_DELAY,
+            abandon: self.abandon + UPLINK_QUEUE_DELAY,
+            fail: self.fail + UPLINK_QUEUE_DELAY,
         }
     }
 
@@ -31,8 +31,8 @@ impl Deadlines {
     /// peer would be hedged.
     pub(crate) fn for_suspect(self) -> Self {
         Self {
-            hedge: AT_ONCE,
-            abandon: self.hedge.max(AT_ONCE),
+            hedge: MIN_DELAY,
+            abandon: self.hedge.max(MIN_DELAY),
             fail: self.fail,
         }
     }
@@ -40,25 +40,25 @@ impl Deadlines {
 
 /// How long a packet waits in the buffer of a home router at most, if the sender keeps its queue short: four packets at
 /// 500 kbit/s take 80 ms.
-const BEHIND_OTHERS: Duration = Duration::from_millis(100);
+const UPLINK_QUEUE_DELAY: Duration = Duration::from_millis(100);
 
 /// The next thing that happens: a timer never fires at the instant at which it is set.
-const AT_ONCE: Duration = Duration::from_micros(1);
+const MIN_DELAY: Duration = Duration::from_micros(1);
 
 /// After this time without a response a contact may have to be dialled again, so that its round trip no longer predicts
 /// the response time. Half of the default idle timeout of the QUIC transport would do; a minute also covers a busy
 /// pool.
-const RTT_VALID_FOR: Duration = Duration::from_secs(60);
+const RTT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// A peer that fetches offered values answers within this time: its own limit, and two seconds for the way.
-const FETCHED_WITHIN: Duration = Duration::from_secs(OFFER_TIMEOUT.as_secs() + 2);
+const OFFER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(OFFER_TIMEOUT.as_secs() + 2);
 
 /// Responses of unknown peers that are needed to predict further ones: by then the 95th percentile has settled.
-const ENOUGH: u32 = 32;
+const MIN_SAMPLES: u32 = 32;
 
 /// A request to an unknown peer is hedged after 8 times the median, even if the slowest took longer before: joining,
 /// with its many handshakes, does not predict later response times.
-const HEDGED_AFTER: u32 = 8;
+const HEDGE_FACTOR: u32 = 8;
 
 /// Estimates from recent response times when a response is late, and when it will not come.
 ///
@@ -73,8 +73,8 @@ pub(crate) struct TimeoutEstimator {
     /// Response times of unknown peers.
     unknown: Percentile<95>,
     unknown_median: Percentile<50>,
-    /// Responses of unknown peers, up to [`ENOUGH`].
-    seen: u32,
+    /// Responses of unknown peers, up to [`MIN_SAMPLES`].
+    samples: u32,
 }
 
 impl TimeoutEstimator {
@@ -83,32 +83,32 @@ impl TimeoutEstimator {
         match expected {
             Some(expected) => {
                 // Falls slowly, to remember how busy the network can get.
-                self.excess.sample_calmly(took.saturating_sub(expected));
+                self.excess.sample_steadily(took.saturating_sub(expected));
                 self.known.sample(took);
             }
             None => {
                 self.unknown.sample(took);
                 // Lookups estimate the cost of candidates from it: it must not jump.
-                self.unknown_median.sample_calmly(took);
-                self.seen = (self.seen + 1).min(ENOUGH);
+                self.unknown_median.sample_steadily(took);
+                self.samples = (self.samples + 1).min(MIN_SAMPLES);
             }
         }
     }
 
     /// Whether too few unknown peers have answered to predict how long one may take.
-    pub(crate) const fn is_young(&self) -> bool {
-        self.seen < ENOUGH
+    pub(crate) const fn is_warming_up(&self) -> bool {
+        self.samples < MIN_SAMPLES
     }
 
     /// The round trip of a contact, if it was measured lately.
     pub(crate) fn expected<A: Address>(known: Option<&Entry<'_, A>>, now: Instant) -> Option<Duration> {
-        let entry = known.filter(|entry| now.since(entry.last_seen) < RTT_VALID_FOR)?;
+        let entry = known.filter(|entry| now.since(entry.last_seen) < RTT_LIFETIME)?;
         entry.rtt
     }
 
     /// The median response time of unknown peers.
     pub(crate) fn median_rtt(&self, config: &RequestTimeouts) -> Duration {
-        match self.seen {
+        match self.samples {
             0 => config.initial / 8,
             _ => self.unknown_median.get(),
         }
@@ -118,7 +118,7 @@ impl TimeoutEstimator {
     pub(crate) fn deadlines<A: Address>(
         &self,
         config: &RequestTimeouts,
-        asked: Asked,
+        kind: RequestKind,
         known: Option<&Entry<'_, A>>,
         now: Instant,
     ) -> Deadlines {
@@ -126,17 +126,17 @@ impl TimeoutEstimator {
         let (hedge, ping_hedge, abandon) = match (Self::expected(known, now), known) {
             // Four round trips leave room for one lost packet (RFC 9002, section 6.2).
             (Some(rtt), Some(entry)) => {
-                let spread = (4 * entry.deviation).max(2 * self.excess.get());
-                let hedge = rtt + spread.max(config.hedge_floor);
+                let margin = (4 * entry.deviation).max(2 * self.excess.get());
+                let hedge = rtt + margin.max(config.hedge_floor);
                 let abandon = (rtt + 4 * entry.deviation).max(4 * rtt) + slack;
                 let ping_hedge = rtt + self.excess.get().max(config.hedge_floor / 2);
                 // A round trip that was measured once, while joining, is no reason to wait longer than most responses
                 // take.
-                let (most, longest) = match self.known.get() {
+                let (p95, longest) = match self.known.get() {
                     Duration::ZERO => (Duration::MAX, Duration::MAX),
-                    most => (2 * most + config.hedge_floor, 4 * most + slack),
+                    p95 => (2 * p95 + config.hedge_floor, 4 * p95 + slack),
                 };
-                (hedge.min(most), ping_hedge.min(most), abandon.min(longest))
+                (hedge.min(p95), ping_hedge.min(p95), abandon.min(longest))
             }
             _ => {
                 let (hedge, abandon) = self.deadlines_of_unknown(config, slack);
@@ -145,13 +145,16 @@ impl TimeoutEstimator {
         };
         let abandon = abandon.min(config.cap);
         let fail = abandon.max(config.initial);
-        match asked {
-            Asked::Offer { fetches: true, .. } => Deadlines {
-                hedge: FETCHED_WITHIN,
-                abandon: FETCHED_WITHIN,
-                fail: FETCHED_WITHIN,
+        match kind {
+            RequestKind::Offer { fetches: true, .. } => Deadlines {
+                hedge: OFFER_RESPONSE_TIMEOUT,
+                abandon: OFFER_RESPONSE_TIMEOUT,
+                fail: OFFER_RESPONSE_TIMEOUT,
             },
-            Asked::Store { .. } | Asked::Offer { .. } | Asked::Compare { .. } | Asked::Fetch => {
+            RequestKind::Store { .. }
+            | RequestKind::Offer { .. }
+            | RequestKind::Compare { .. }
+            | RequestKind::Fetch => {
                 let abandon = abandon.max(config.store_floor);
                 Deadlines {
                     hedge,
@@ -161,7 +164,7 @@ impl TimeoutEstimator {
             }
             // A PING follows another late response, so that half of the usual time is enough. No query waits for
             // it, so it is never abandoned before it fails.
-            Asked::Ping => {
+            RequestKind::Ping => {
                 let fail = abandon.max(config.store_floor / 8);
                 Deadlines {
                     hedge: ping_hedge,
@@ -171,7 +174,7 @@ impl TimeoutEstimator {
             }
             // One value is enough, and another peer may have it sooner: a hedge costs a request only if the value has
             // not come by then.
-            Asked::FindValue(_) => {
+            RequestKind::FindValue(_) => {
                 let twice = (2 * self.median_rtt(config)).max(config.hedge_floor);
                 Deadlines {
                     hedge: hedge.min(twice),
@@ -179,27 +182,27 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            Asked::FindNode => Deadlines { hedge, abandon, fail },
+            RequestKind::FindNode => Deadlines { hedge, abandon, fail },
         }
     }
 
     /// When a request to a peer without a known round trip is hedged, and when it is abandoned.
     fn deadlines_of_unknown(&self, config: &RequestTimeouts, slack: Duration) -> (Duration, Duration) {
-        if self.is_young() {
+        if self.is_warming_up() {
             // A hedge costs one request, so a few responses are enough to choose when; to continue without the response
             // takes more evidence.
-            let median_rtt = match self.seen {
+            let median_rtt = match self.samples {
                 0 => Duration::MAX,
-                _ => HEDGED_AFTER * self.unknown_median.get() + config.hedge_floor,
+                _ => HEDGE_FACTOR * self.unknown_median.get() + config.hedge_floor,
             };
             return (median_rtt.min(config.initial / 4), config.initial);
         }
-        let most = self.unknown.get();
+        let p95 = self.unknown.get();
         (
-            most.min(HEDGED_AFTER * self.unknown_median.get()) + config.hedge_floor,
+            p95.min(HEDGE_FACTOR * self.unknown_median.get()) + config.hedge_floor,
             // With twice as much, one lookup in a hundred missed one of the nearest that had to be dialled across the
             // world.
-            (3 * most + slack).min(config.initial),
+            (3 * p95 + slack).min(config.initial),
         )
     }
 }
@@ -213,7 +216,7 @@ mod tests {
         Duration::from_millis(millis)
     }
 
-    fn deadlines(timeouts: &TimeoutEstimator, asked: Asked, known: Option<(u64, u64)>) -> Deadlines {
+    fn deadlines(timeouts: &TimeoutEstimator, kind: RequestKind, known: Option<(u64, u64)>) -> Deadlines {
         let contact = Contact::new(NodeId::default(), 1u32);
         let known = known.map(|(rtt, deviation)| Entry {
             contact: &contact,
@@ -222,17 +225,17 @@ mod tests {
             deviation: ms(deviation),
             failures: 0,
         });
-        timeouts.deadlines(&RequestTimeouts::default(), asked, known.as_ref(), Instant::ZERO)
+        timeouts.deadlines(&RequestTimeouts::default(), kind, known.as_ref(), Instant::ZERO)
     }
 
     #[test]
     fn a_few_fast_responses_do_not_shorten_the_deadlines_of_a_young_node() {
         let (mut timeouts, config) = (TimeoutEstimator::default(), RequestTimeouts::default());
-        for _ in 0..ENOUGH - 1 {
+        for _ in 0..MIN_SAMPLES - 1 {
             timeouts.sample(ms(2), None);
         }
         let abandon = |timeouts: &TimeoutEstimator| {
-            let deadlines = deadlines(timeouts, Asked::FindNode, None);
+            let deadlines = deadlines(timeouts, RequestKind::FindNode, None);
             assert_eq!(deadlines.fail, config.initial);
             deadlines.abandon
         };
@@ -255,10 +258,10 @@ mod tests {
             timeouts.sample(ms(3), None);
             timeouts.sample(ms(3), Some(ms(2)));
         }
-        let stranger = deadlines(&timeouts, Asked::FindNode, None);
-        assert!(stranger.hedge < ms(30) + floor, "{stranger:?}");
+        let unknown = deadlines(&timeouts, RequestKind::FindNode, None);
+        assert!(unknown.hedge < ms(30) + floor, "{unknown:?}");
         // Its only round trip was measured while joining.
-        let slow = deadlines(&timeouts, Asked::FindNode, Some((200, 100)));
+        let slow = deadlines(&timeouts, RequestKind::FindNode, Some((200, 100)));
         assert!(slow.hedge < ms(60) + floor, "{slow:?}");
         assert!(slow.abandon < ms(250), "{slow:?}");
     }
@@ -273,9 +276,13 @@ mod tests {
         for _ in 0..100 {
             timeouts.sample(ms(200), Some(ms(2)));
         }
-        for asked in [Asked::FindNode, Asked::Ping, Asked::Store { entries: 1 }] {
-            let deadlines = deadlines(&timeouts, asked, Some((2, 1)));
-            assert!(deadlines.hedge > ms(100), "{asked:?} {deadlines:?}");
+        for kind in [
+            RequestKind::FindNode,
+            RequestKind::Ping,
+            RequestKind::Store { entries: 1 },
+        ] {
+            let deadlines = deadlines(&timeouts, kind, Some((2, 1)));
+            assert!(deadlines.hedge > ms(100), "{kind:?} {deadlines:?}");
         }
     }
 
@@ -287,8 +294,8 @@ mod tests {
         }
         let config = RequestTimeouts::default();
         let (ping, store) = (
-            deadlines(&timeouts, Asked::Ping, Some((10, 2))),
-            deadlines(&timeouts, Asked::Store { entries: 1 }, Some((10, 2))),
+            deadlines(&timeouts, RequestKind::Ping, Some((10, 2))),
+            deadlines(&timeouts, RequestKind::Store { entries: 1 }, Some((10, 2))),
         );
         let late = ms(10) + config.hedge_floor;
         assert_eq!(ping.hedge, late - config.hedge_floor / 2);
@@ -297,7 +304,7 @@ mod tests {
         let suspect = store.for_suspect();
         assert_eq!(
             (suspect.hedge, suspect.abandon, suspect.fail),
-            (AT_ONCE, late, store.fail)
+            (MIN_DELAY, late, store.fail)
         );
     }
 }

@@ -183,7 +183,7 @@ impl Bench {
 
     /// The same with any record, until the given number of the nearest nodes hold it.
     fn store(&mut self, record: Record, enough: usize) -> (Vec<NodeId>, Duration) {
-        let (outcome, effort) = self.run(Command::Store {
+        let (outcome, stats) = self.run(Command::Store {
             record,
             expected: None,
             pin: false,
@@ -192,7 +192,7 @@ impl Bench {
         let Ok(outcome::Stored { holders, .. }) = outcome else {
             panic!("{outcome:?}")
         };
-        (holders.iter().map(|holder| holder.id).collect(), effort.took)
+        (holders.iter().map(|holder| holder.id).collect(), stats.took)
     }
 }
 
@@ -353,9 +353,9 @@ fn one_question_to_a_suspect_waits_as_long_as_ever() {
     bench.dead.insert(ids[0]);
     bench.put(b"one");
     let contact = *bench.machine.table().get(ids[0]).expect("kept").contact;
-    let (outcome, effort) = bench.run::<outcome::Contacts<_>>(Command::Ask { contact, target: key });
+    let (outcome, stats) = bench.run::<outcome::Contacts<_>>(Command::Ask { contact, target: key });
     assert!(outcome.is_err(), "{outcome:?}");
-    assert!(effort.took > 2 * late(), "{effort:?}");
+    assert!(stats.took > 2 * late(), "{stats:?}");
 }
 
 #[test]
@@ -391,14 +391,14 @@ fn while_the_own_uplink_is_the_queue_nothing_is_late() {
 fn an_uplink_that_stands_still_is_no_fault_of_the_peers() {
     let mut bench = Bench::new();
     bench.uplink = Some(Duration::from_secs(100_000));
-    let (outcome, effort) = bench.run::<outcome::Stored<_>>(Command::Store {
+    let (outcome, stats) = bench.run::<outcome::Stored<_>>(Command::Store {
         record: record(b"one"),
         expected: None,
         pin: false,
         enough: usize::MAX,
     });
     assert!(outcome.is_err(), "{outcome:?}");
-    assert!(effort.took < Duration::from_secs(400), "{effort:?}");
+    assert!(stats.took < Duration::from_secs(400), "{stats:?}");
     assert_eq!(bench.machine.table().len() as u64, CONTACTS);
     assert!(bench.machine.table().contacts().all(|entry| entry.failures == 0));
 }
@@ -415,10 +415,10 @@ fn a_read_with_no_peer_left_to_ask_waits_for_late_answers() {
     bench.dead.remove(&holder);
     bench.disks.insert(holder, Duration::from_millis(1_500));
     let (kind, read) = (Kind::Immutable, Read::First);
-    let (outcome, effort) = bench.run(Command::FindValue { key, kind, read });
+    let (outcome, stats) = bench.run(Command::FindValue { key, kind, read });
     assert!(
         matches!(&outcome, Ok(outcome::Found { records, .. }) if records.len() == 1),
-        "{outcome:?} {effort:?}"
+        "{outcome:?} {stats:?}"
     );
 }
 
@@ -428,7 +428,7 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
     let target = record(b"one").key();
     let ids = nearest(target);
     bench.dead.extend([ids[0], ids[5]]);
-    let (outcome, effort) = bench.run(Command::FindNode { target });
+    let (outcome, stats) = bench.run(Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}")
     };
@@ -438,7 +438,7 @@ fn a_lookup_of_the_closest_waits_for_the_dead_no_longer_than_a_ping_takes() {
         "{closest:?}"
     );
     let timeouts = Config::default().tuning.timeouts;
-    assert!(effort.took < timeouts.initial / 2, "{:?}", effort.took);
+    assert!(stats.took < timeouts.initial / 2, "{:?}", stats.took);
 }
 
 #[test]

@@ -35,9 +35,9 @@ fn sum(records: &[Record]) -> Fingerprint {
 
 /// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `judge`.
 /// Returns the number of records requested from each peer.
-fn drawn(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
-    let visits = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
-    let mut task = AntiEntropy::new(Direction::Pull, vec![visits.to_vec()], true);
+fn pulled(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
+    let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
+    let mut task = AntiEntropy::new(Direction::Pull, vec![sessions.to_vec()], true);
     let (mut fetched, mut put) = ([0, 0], 0);
     loop {
         match task.next(None, true) {
@@ -70,22 +70,22 @@ fn drawn(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
 #[test]
 fn a_full_store_fetches_one_page_from_each_and_no_more() {
     let all = records(300);
-    assert_eq!(drawn(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
+    assert_eq!(pulled(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
     // One that has room for most, or has had it all, goes on.
-    let mostly = |place| match place % 3 {
+    let mostly = |index| match index % 3 {
         0 => Verdict::Full,
         _ => Verdict::Stored,
     };
-    assert_eq!(drawn(&all, mostly), [300; 2]);
-    assert_eq!(drawn(&all, |_| Verdict::Unchanged), [300; 2]);
+    assert_eq!(pulled(&all, mostly), [300; 2]);
+    assert_eq!(pulled(&all, |_| Verdict::Unchanged), [300; 2]);
 }
 
 /// Hands these to a peer that judges them one by one and tells of what it has taken. Tells how often each record was
 /// offered, and how many comparisons it took.
-fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
-    let visits = vec![(LEFT, vec![Prefix::ALL.into()])];
-    let mut task = AntiEntropy::new(Direction::Push, vec![visits], true);
-    let (mut offered, mut taken, mut compared) = (vec![0; all.len()], Vec::new(), 0);
+fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
+    let sessions = vec![(LEFT, vec![Prefix::ALL.into()])];
+    let mut task = AntiEntropy::new(Direction::Push, vec![sessions], true);
+    let (mut offered, mut accepted, mut compared) = (vec![0; all.len()], Vec::new(), 0);
     loop {
         match task.next(None, true) {
             QueryAction::Store(StoreOp::Summarize { segments }) => {
@@ -94,9 +94,9 @@ fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
             }
             QueryAction::Ask(peer, Request::Compare { .. }) => {
                 compared += 1;
-                let mut told = marks(&taken);
-                told.truncate(MAX_LISTED);
-                task.on_compared(peer.id, vec![Difference::Listed(told)]);
+                let mut listed_marks = marks(&accepted);
+                listed_marks.truncate(MAX_LISTED);
+                task.on_compared(peer.id, vec![Difference::Listed(listed_marks)]);
             }
             // Like a real store, scans a limited number of records from the start of a part and lists them page by
             // page.
@@ -113,21 +113,21 @@ fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
                 let mut verdicts = Vec::new();
                 for entry in entries {
                     let record = entry.record.expect("a fair record");
-                    let place = all
+                    let index = all
                         .iter()
                         .position(|other| *other == record)
                         .expect("one of them");
-                    offered[place] += 1;
-                    verdicts.push(match accepts(place) {
+                    offered[index] += 1;
+                    verdicts.push(match accepts(index) {
                         true => Verdict::Stored,
                         false => Verdict::Full,
                     });
-                    taken.extend(accepts(place).then_some(record));
+                    accepted.extend(accepts(index).then_some(record));
                 }
                 task.on_verdicts(peer.id, &verdicts);
             }
             QueryAction::Finish => {
-                assert_eq!(task.moved(), taken.len() as u64);
+                assert_eq!(task.transferred(), accepted.len() as u64);
                 return (offered, compared);
             }
             other => panic!("{other:?}"),
@@ -139,20 +139,20 @@ fn handed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
 fn a_handover_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
     let all = records(300);
     for first in [0, 1, 63, 64, 65, 200, 300] {
-        let (offered, compared) = handed(&all, |place| place >= first);
+        let (offered, compared) = pushed(&all, |index| index >= first);
         assert_eq!((offered, compared), (vec![1; 300], 1), "{first} are refused");
     }
-    let (offered, _) = handed(&all, |place| place % 2 == 0);
+    let (offered, _) = pushed(&all, |index| index % 2 == 0);
     assert_eq!(offered, [1; 300]);
 }
 
 #[test]
 fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took_some() {
     let all = records(MAX_LISTED as u64 + 50);
-    let (offered, compared) = handed(&all, |_| true);
+    let (offered, compared) = pushed(&all, |_| true);
     assert_eq!(compared, 2);
     assert!(offered[..MAX_LISTED].iter().all(|&times| times == 1));
-    assert_eq!(handed(&all, |_| false).1, 1);
+    assert_eq!(pushed(&all, |_| false).1, 1);
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn peers_that_bring_nothing_are_left_and_the_next_ones_are_visited_whatever_they
                 QueryAction::Ask(peer, Request::Compare { parts }) => asked.push((peer.id, parts.len())),
                 QueryAction::Wait => break,
                 QueryAction::Finish => {
-                    assert_eq!(task.moved(), 30);
+                    assert_eq!(task.transferred(), 30);
                     return;
                 }
                 other => panic!("{other:?}"),
@@ -203,7 +203,7 @@ fn peers_that_bring_nothing_are_left_and_the_next_ones_are_visited_whatever_they
             task.on_compared(id, vec![Difference::Parts(differences.into()); parts]);
         }
     }
-    panic!("{} records after 30 s", task.moved());
+    panic!("{} records after 30 s", task.transferred());
 }
 
 #[test]

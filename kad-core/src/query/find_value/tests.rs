@@ -12,14 +12,14 @@ fn a_census_takes_no_records() {
     let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
     let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
     let record = Record::immutable(b"value", end, &rules, now).unwrap();
-    let ask = FindValue {
+    let request = FindValue {
         key: record.key(),
         kind: Kind::Immutable,
         min_seq: 0,
         after: None,
         want: Want::Digest,
     };
-    let mut task = FindValueTask::<u32>::new(ask, Read::Census, Region::new(ask.key, 20, None));
+    let mut task = FindValueTask::<u32>::new(request, Read::Census, Region::new(request.key, 20, None));
     let contact = Contact::new(NodeId::default(), 0);
     assert_eq!(
         task.on_values(Some(&contact), vec![Found::Record(record.clone())], None),
@@ -28,7 +28,7 @@ fn a_census_takes_no_records() {
     let other = FindValue {
         key: Key::default(),
         want: Want::Record,
-        ..ask
+        ..request
     };
     let mut task = FindValueTask::<u32>::new(other, Read::First, Region::new(other.key, 20, None));
     assert_eq!(
@@ -68,17 +68,17 @@ fn read(
     after: NodeId,
     page: impl Fn(&FindValue) -> (Vec<Found>, Option<NodeId>),
 ) -> (Vec<Record>, usize) {
-    let ask = FindValue {
+    let request = FindValue {
         key,
         kind: Kind::Provider,
         min_seq: 0,
         after: Some(after),
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(ask, Read::Gather(10_000), Region::new(key, 20, None));
+    let mut task = FindValueTask::<u32>::new(request, Read::Gather(10_000), Region::new(key, 20, None));
     task.on_store_reply(StoreReply::Failed);
     let holder = Contact::new(NodeId::from_limbs([9; 4]), 0);
-    let (mut asked, mut pages) = (ask, 0);
+    let (mut asked, mut pages) = (request, 0);
     loop {
         pages += 1;
         let (found, next) = page(&asked);
@@ -189,14 +189,14 @@ fn a_holder_that_never_ends_is_left_when_it_has_gone_round() {
 #[test]
 fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
     let (key, records) = providers(50);
-    let ask = FindValue {
+    let request = FindValue {
         key,
         kind: Kind::Provider,
         min_seq: 0,
         after: None,
         want: Want::Record,
     };
-    let mut task = FindValueTask::<u32>::new(ask, Read::Gather(10_000), Region::new(key, 20, None));
+    let mut task = FindValueTask::<u32>::new(request, Read::Gather(10_000), Region::new(key, 20, None));
     let [liar, holder] = [8, 9].map(|n| Contact::new(NodeId::from_limbs([n; 4]), 0));
     let next = |n: usize| Some(NodeId::from_limbs([n as u64, 0, 0, 0]));
     task.on_values(Some(&liar), Vec::new(), next(1)).unwrap();
@@ -207,7 +207,7 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
         task.reading.push((liar.id, page));
         task.on_values(Some(&liar), Vec::new(), next(n)).unwrap();
     }
-    let (found, next) = honest(&records, &ask, 10);
+    let (found, next) = honest(&records, &request, 10);
     task.on_values(Some(&holder), found, next).unwrap();
     let pages: Vec<_> = task.pages.iter().map(|(from, _)| from.id).collect();
     assert_eq!(pages, [holder.id]);
@@ -216,7 +216,7 @@ fn a_holder_whose_pages_never_end_does_not_use_up_those_of_the_others() {
 #[test]
 fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     let key = Key::default();
-    let ask = FindValue {
+    let request = FindValue {
         key,
         kind: Kind::Mutable,
         min_seq: 0,
@@ -230,7 +230,7 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
     let me = contact(7).id;
     let lookup = Lookup::new(me, key, config, seeds);
     let region = Region::new(key, 4, None);
-    let mut task = FindValueTask::<u32>::new(ask, Read::Quorum(2), region).held_by(Some(me));
+    let mut task = FindValueTask::<u32>::new(request, Read::Quorum(2), region).held_by(Some(me));
     let hold = |task: &mut FindValueTask<u32>, from: Option<u64>| {
         let digest = Found::Digest {
             seq: 1,
@@ -250,7 +250,7 @@ fn a_quorum_counts_holders_among_the_nearest_and_no_others() {
 #[test]
 fn one_holder_cannot_choose_all_providers() {
     let (key, records) = providers(30);
-    let ask = FindValue {
+    let request = FindValue {
         key,
         kind: Kind::Provider,
         min_seq: 0,
@@ -260,10 +260,10 @@ fn one_holder_cannot_choose_all_providers() {
     let holder = |n: u64| Contact::new(NodeId::from_limbs([n, 0, 0, 0]), n as u32);
     let seeds = (1..=10).map(|n| holder(n).into());
     let lookup = Lookup::new(NodeId::default(), key, LookupConfig::new(20, 3, 1), seeds);
-    let mut task = FindValueTask::new(ask, Read::Gather(10), Region::new(key, 20, None));
+    let mut task = FindValueTask::new(request, Read::Gather(10), Region::new(key, 20, None));
     for (n, own) in (1..).zip(records.chunks(10)) {
         assert!(!task.has_enough_holders(&lookup), "before holder {n}");
-        task.on_values(Some(&holder(n)), honest(own, &ask, 10).0, None)
+        task.on_values(Some(&holder(n)), honest(own, &request, 10).0, None)
             .unwrap();
     }
     assert!(task.has_enough_holders(&lookup));

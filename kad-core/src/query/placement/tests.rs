@@ -28,12 +28,12 @@ fn placement(seed: u64, nodes: usize, me: bool) -> RegionPlacement<u32> {
         me: me.then(&mut id),
         network_size: None,
         bytes_in_flight: usize::MAX,
-        offered_from: usize::MAX,
-        enough: K,
+        offer_threshold: usize::MAX,
+        quorum: K,
     };
     let contacts: Vec<_> = (0..nodes as u32).map(|n| Contact::new(id(), n)).collect();
     let mut placement = RegionPlacement::new(policy);
-    placement.nodes = contacts.into_iter().map(Place::new).collect();
+    placement.nodes = contacts.into_iter().map(Recipient::new).collect();
     placement
 }
 
@@ -64,18 +64,18 @@ proptest! {
             12,
         ),
         // Of each record: the nodes that have it already, as bits.
-        held in prop::collection::vec(prop_oneof![Just(0_u16), any::<u16>()], 1..40),
+        placed in prop::collection::vec(prop_oneof![Just(0_u16), any::<u16>()], 1..40),
     ) {
         let mut placement = placement(seed, nodes, false);
-        placement.policy.offered_from = 4096;
+        placement.policy.offer_threshold = 4096;
         let mut holders = BTreeMap::new();
-        for (number, bits) in held.iter().enumerate() {
+        for (number, bits) in placed.iter().enumerate() {
             let record = record(number as u64, 5000);
             let has = |node: &u32| bits >> node & 1 == 1 && abilities[*node as usize].0;
             holders.insert(record.key(), (0..nodes as u32).filter(has).collect::<Vec<u32>>());
             placement.add(record);
         }
-        placement.assign_open();
+        placement.assign_all();
         let before = holders.clone();
         let address_of: BTreeMap<NodeId, u32> =
             placement.nodes.iter().map(|node| (node.contact.id, node.contact.address)).collect();
@@ -121,9 +121,9 @@ proptest! {
             placement.on_verdicts(contact.id, &verdicts);
         }
         prop_assert!(is_settled(&placement));
-        for held in placement.records() {
-            let (mut asked, _) = held.replicas.replies();
-            let key = held.record.key();
+        for placed in placement.records() {
+            let (mut asked, _) = placed.replicas.replies();
+            let key = placed.record.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
             let stores = stores.get(&key).copied().unwrap_or_default();
@@ -150,7 +150,7 @@ proptest! {
         for (number, size) in sizes.iter().enumerate() {
             placement.add(record(number as u64, *size));
         }
-        placement.assign_open();
+        placement.assign_all();
         let mut got: BTreeMap<u32, Vec<Record>> = BTreeMap::new();
         let mut stores = 0;
         while let Some((contact, request)) = placement.next() {
@@ -171,20 +171,20 @@ proptest! {
             .map(|node| (node.contact.address, node.contact.id))
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
-        for held in placement.records() {
-            let (asked, _) = held.replicas.replies();
-            let key = held.record.key();
+        for placed in placement.records() {
+            let (asked, _) = placed.replicas.replies();
+            let key = placed.record.key();
             let mut nearest = living.clone();
             nearest.sort_by_key(|(_, id)| id.distance(key));
             // Dead nodes that are nearer still count where it is asked whether this node is one of the k nearest.
-            nearest.truncate(held.wanted);
+            nearest.truncate(placed.wanted);
             let mut wanted: Vec<u32> = nearest.iter().map(|(address, _)| *address).collect();
             wanted.sort_unstable();
             let mut holders: Vec<u32> = asked.iter().map(|holder| holder.address).collect();
             holders.sort_unstable();
             prop_assert_eq!(&holders, &wanted);
             for (address, records) in &got {
-                let times = records.iter().filter(|record| **record == held.record).count();
+                let times = records.iter().filter(|record| **record == placed.record).count();
                 prop_assert_eq!(times, usize::from(wanted.contains(address)));
             }
         }
@@ -198,8 +198,8 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
         me: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
-        offered_from: usize::MAX,
-        enough: K,
+        offer_threshold: usize::MAX,
+        quorum: K,
     };
     let id = |top: u64| NodeId::from_limbs([top << 56, 0, 0, 1]);
     let known = |tops: &[u64], length| {
@@ -236,14 +236,14 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
 fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     let mut placement = placement(1, 2, false);
     (0..100).for_each(|number| placement.add(record(number, 8)));
-    placement.assign_open();
+    placement.assign_all();
     let (first, request) = placement.next().expect("two nodes");
     let (second, _) = placement.next().expect("two nodes");
     assert!(first.id != second.id && records(request).len() == MAX_RECORDS);
     assert!(placement.next().is_none() && !is_settled(&placement));
     placement.on_failure(first.id);
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
-    let replies = |place: usize| placement.records()[place].replicas.replies();
+    let replies = |index: usize| placement.records()[index].replicas.replies();
     assert_eq!(replies(0).0, [first]);
     assert_eq!(replies(1).1, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
@@ -255,7 +255,7 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
 fn unknown_nodes_and_too_many_verdicts_change_nothing() {
     let mut placement = placement(2, 1, false);
     placement.add(record(1, 8));
-    placement.assign_open();
+    placement.assign_all();
     placement.on_failure(NodeId::default());
     placement.on_verdicts(NodeId::default(), &[Verdict::Stored]);
     let (node, _) = placement.next().expect("one node");
@@ -282,9 +282,9 @@ fn a_limited_number_of_failed_nodes_get_no_records_of_further_regions() {
     };
     for first in (1..400).step_by(8) {
         placement.begin(&lookup(first..first + 8), Prefix::ALL);
-        assert_eq!(placement.nodes.iter().filter(|node| !node.is_gone).count(), 8);
+        assert_eq!(placement.nodes.iter().filter(|node| !node.has_failed).count(), 8);
         (first..first + 8).for_each(|id| placement.on_failure(NodeId::from_limbs([id, 0, 0, 0])));
-        assert!(placement.nodes.len() <= MAX_GONE + 8);
+        assert!(placement.nodes.len() <= MAX_FAILED_NODES + 8);
     }
     placement.begin(&lookup(385..401), Prefix::ALL);
     assert!(placement.has_no_nodes(), "they failed lately");

@@ -29,8 +29,8 @@ fn task(records: Vec<Record>, pin: bool) -> Publish<u32> {
         me: None,
         network_size: None,
         bytes_in_flight: usize::MAX,
-        offered_from: usize::MAX,
-        enough: K,
+        offer_threshold: usize::MAX,
+        quorum: K,
     };
     Publish::given(region(&records[0]), records, pin, policy)
 }
@@ -40,7 +40,7 @@ fn node(n: u32) -> Contact<u32> {
 }
 
 /// A lookup in which these nodes answer.
-fn walk(target: Key, nodes: u32) -> Lookup<u32> {
+fn lookup_among(target: Key, nodes: u32) -> Lookup<u32> {
     let seeds = (1..=nodes).map(|n| node(n).into());
     let mut lookup = Lookup::new(NodeId::default(), target, LookupConfig::new(2 * K, 3, 1), seeds);
     while let Step::Ask(contact) = lookup.next() {
@@ -84,7 +84,7 @@ fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
 fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_next() {
     let records = vec![record(0), record(1)];
     let mut task = task(records.clone(), false);
-    assert_eq!(sent(&mut task, walk(records[0].key(), 2)), [1, 2]);
+    assert_eq!(sent(&mut task, lookup_among(records[0].key(), 2)), [1, 2]);
     stored(&mut task, 1);
     task.on_failure(node(2).id);
     let QueryAction::FindRegion(key) = task.next(None, true) else {
@@ -93,7 +93,7 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
     assert_eq!(key, records[1].key());
     task.begin(region(&records[1]));
     assert_eq!(
-        sent(&mut task, walk(key, 2)),
+        sent(&mut task, lookup_among(key, 2)),
         [1],
         "the other one has been given up"
     );

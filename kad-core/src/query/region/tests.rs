@@ -47,8 +47,8 @@ fn estimate(rng: &mut Rng, nodes: u64, lookups: usize) -> NetworkSize {
 
 /// For random keys in networks of this size: how often the k nearest are classed as a Sybil cluster, and how often one
 /// is detected among the 2 k nearest. `sybils` of them are nearer than every other node.
-fn crowds(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
-    let (mut crowds, mut suspects) = (0, 0);
+fn clusters(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize) -> (usize, usize) {
+    let (mut clusters, mut suspects) = (0, 0);
     for _ in 0..keys {
         let network_size = estimate(rng, nodes, lookups);
         let region = Region::new(Key::default(), K, Some(network_size));
@@ -57,10 +57,10 @@ fn crowds(rng: &mut Rng, nodes: u64, lookups: usize, keys: usize, sybils: usize)
         found.extend((0..sybils).map(|_| first * uniform(rng)));
         found.sort_unstable_by(f64::total_cmp);
         let found: Vec<Distance> = found.into_iter().map(distance).collect();
-        crowds += usize::from(region.is_cluster(K as u64, found[K - 1]));
+        clusters += usize::from(region.is_cluster(K as u64, found[K - 1]));
         suspects += usize::from(region.is_clustered(found.into_iter()));
     }
-    (crowds, suspects)
+    (clusters, suspects)
 }
 
 /// Sizes that lie evenly on a logarithmic scale.
@@ -77,8 +77,8 @@ proptest! {
         lookups in 1usize..=32,
         seed: u64,
     ) {
-        let (crowds, suspects) = crowds(&mut Rng::new(seed), nodes, lookups, 1_000, 0);
-        prop_assert!(crowds <= 10, "{crowds} of 1,000 keys");
+        let (clusters, suspects) = clusters(&mut Rng::new(seed), nodes, lookups, 1_000, 0);
+        prop_assert!(clusters <= 10, "{clusters} of 1,000 keys");
         // These cost some requests and no STORE: one in a hundred, of a node that has taken all of its samples.
         prop_assert!(suspects <= 40, "{suspects} of 1,000 keys");
     }
@@ -90,9 +90,9 @@ proptest! {
         sybils in K..=60,
         seed: u64,
     ) {
-        let (crowds, suspects) = crowds(&mut Rng::new(seed), nodes, lookups, 200, sybils);
-        prop_assert!(crowds >= 190, "{crowds} of 200 keys");
-        prop_assert!(suspects >= crowds);
+        let (clusters, suspects) = clusters(&mut Rng::new(seed), nodes, lookups, 200, sybils);
+        prop_assert!(clusters >= 190, "{clusters} of 200 keys");
+        prop_assert!(suspects >= clusters);
     }
 }
 
