@@ -3,23 +3,23 @@
 mod admission;
 mod dial_limits;
 mod lookups;
+mod maintenance;
 mod queries;
 mod repair;
-mod republish;
+mod replication;
 mod requests;
 mod role;
 mod serving;
 mod sybil_defence;
 mod timeouts;
-mod upkeep;
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use self::serving::{Operation, Pending};
 use crate::clocks::{Change, Clocks};
+use crate::density::{NetworkSize, Samples};
 use crate::maintenance::Maintenance;
-use crate::network_size::{NetworkSize, Samples};
 use crate::peers::{Liveness, PeerNotes};
 use crate::query::Query;
 use crate::requests::{PendingRequest, TimeoutEstimator};

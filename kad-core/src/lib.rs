@@ -161,6 +161,7 @@ mod config;
 mod contact;
 pub mod contract;
 pub mod crypto;
+mod density;
 mod id;
 mod input;
 mod kademlia;
@@ -170,13 +171,12 @@ pub mod mainline;
 mod maintenance;
 mod message;
 mod network;
-mod network_size;
 pub mod outcome;
 mod output;
 mod peers;
-mod ping_schedule;
 mod query;
 pub mod record;
+mod replication;
 mod requests;
 mod rng;
 mod shares;
@@ -185,6 +185,7 @@ mod source;
 mod stats;
 pub mod summary;
 pub mod table;
+mod task;
 mod time;
 mod timers;
 mod token_bucket;
@@ -197,6 +198,7 @@ pub use self::config::{
 };
 pub use self::contact::{Address, AddressGroups, Contact, MAX_HOSTS};
 pub use self::crypto::{Keypair, PublicKey};
+pub use self::density::NetworkSize;
 pub use self::id::{Distance, ID_BITS, ID_BYTES, Key, NodeId, ParseIdError};
 pub use self::input::{
     Command, DueRecord, Input, MAX_BULK, MAX_SEEDS, QueryId, Read, ReplyId, RequestId, StoreId, StoreReply,
@@ -207,7 +209,6 @@ pub use self::message::{
     MAX_RECORDS, Offered, Rejection, Request, Response, StoreEntry, Want,
 };
 pub use self::network::{NetworkId, Parameters};
-pub use self::network_size::NetworkSize;
 pub use self::outcome::{Finished, Holder, Placement, QueryError, QueryStats};
 pub use self::output::{Due, Event, Outbox, Outcome, Output, StoreOp};
 pub use self::record::{

@@ -1,9 +1,12 @@
 //! When upkeep is due: refreshing buckets, PINGing idle contacts, republishing and removing records.
 
+mod ping_schedule;
+
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use crate::ping_schedule::PingSchedule;
+pub(crate) use self::ping_schedule::PINGS_PER_ROUND;
+use self::ping_schedule::PingSchedule;
 use crate::rng::Rng;
 use crate::{Config, Duration, ID_BITS, Instant};
 

@@ -17,7 +17,7 @@
 //! since it was measured keeps its holders.
 //!
 //! Writers that defend a key against Sybil nodes store at nodes up to the distance at which *they* expect k nodes
-//! (`query/region.rs`). Such a record is refused only if the smallest likely network of this node is eight times the
+//! (`density/region.rs`). Such a record is refused only if the smallest likely network of this node is eight times the
 //! likely one of the writer.
 //!
 //! A node that is not near any more and holds an older version does not get the newer one. No lookup of the record asks

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
+use crate::density::Samples;
 use crate::lookup::{Lookup, LookupConfig, Seed};
-use crate::network_size::Samples;
 use crate::{Address, Contact, Distance, Key, NetworkSize, Now, Record};
 
 /// Contacts of the table that a lookup starts with for each result. If many nodes have just died, peers still name the

@@ -4,16 +4,17 @@ use alloc::vec::Vec;
 
 use super::dial_limits::Dial;
 use super::lookups::{MAINTENANCE_PARALLELISM, WRITE_PARALLELISM};
-use super::republish::{MAX_BULK_BYTES, OFFER_THRESHOLD, REPUBLISH_OFFER_THRESHOLD};
+use super::replication::{MAX_BULK_BYTES, OFFER_THRESHOLD, REPUBLISH_OFFER_THRESHOLD};
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
 use crate::lookup::Lookup;
 use crate::query::{
-    Bootstrap, FindNode, FindValueTask, Publish, Query, QueryAction, SingleRequest, StoreReason, StoreTask,
-    Task, TransferTimes,
+    Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task, TransferTimes,
 };
+use crate::replication::Publish;
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
+use crate::task::QueryAction;
 use crate::timers::Timer;
 use crate::{
     Address, Command, Contact, Duration, Event, FindValue, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId,

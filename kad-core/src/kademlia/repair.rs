@@ -2,7 +2,7 @@
 //!
 //! Holders do not republish records of others periodically. Each node compares the records for whose keys it is
 //! responsible (`table/responsibility.rs`) with a few other holders, and fetches the missing ones
-//! (`query/anti_entropy.rs`). So a new node, one that returns, and one that becomes a holder because another one died
+//! (`replication/anti_entropy.rs`). So a new node, one that returns, and one that becomes a holder because another one died
 //! each get the missing records once, from one peer and not from k. If nothing has changed, it costs a hundred bytes an
 //! hour for each peer, whatever the number of records.
 //!
@@ -17,7 +17,8 @@ use alloc::vec::Vec;
 
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
-use crate::query::{AntiEntropy, Assignment, Direction, Task};
+use crate::query::Task;
+use crate::replication::{AntiEntropy, Assignment, Direction};
 use crate::summary::{MAX_PREFIX_BITS, PARTS};
 use crate::{
     Address, Contact, Duration, Key, NodeId, Now, Outbox, Prefix, Record, ReplicaClass, Segment, StoreEntry,

@@ -5,10 +5,11 @@ use alloc::vec::Vec;
 use super::Kademlia;
 use crate::lookup::Namers;
 use crate::peers::Liveness;
-use crate::query::{InvalidResponse, Query};
+use crate::query::Query;
 use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, TimeoutEstimator};
 use crate::slab::Handle;
 use crate::table::{Entry, InsertResult, RemoveResult, ReplaceReason};
+use crate::task::InvalidResponse;
 use crate::timers::Timer;
 use crate::{
     Address, Contact, Duration, Event, Failure, Instant, NodeId, Now, Outbox, Output, Rejection, Request,

@@ -7,7 +7,8 @@
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::query::{IncomingOffer, OfferState, OfferedValue, Task, peer_record_query};
+use crate::query::{Task, peer_record_query};
+use crate::replication::{IncomingOffer, OfferState, OfferedValue};
 use crate::slab::Handle;
 use crate::summary::{MAX_COMPARED, MAX_PREFIX_BITS};
 use crate::table::Entry;

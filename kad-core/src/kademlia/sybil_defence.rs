@@ -1,10 +1,10 @@
-//! The regions of keys for the Sybil defence of `query/region.rs`.
+//! The regions of keys for the Sybil defence of `density/region.rs`.
 
 use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::lookups::WRITE_PARALLELISM;
-use crate::query::Region;
+use crate::density::Region;
 use crate::slab::Handle;
 use crate::{Address, Key, NetworkSize, Now};
 

@@ -7,7 +7,7 @@
 //! nearer node: then many nodes are dead, or the network has shrunk.
 //!
 //! A lookup with a plausible result costs nothing more. This does not detect malicious nodes that are as dense near the
-//! target as the honest ones: `query/region.rs` does.
+//! target as the honest ones: `density/region.rs` does.
 
 use alloc::vec::Vec;
 

@@ -1,7 +1,7 @@
 //! Joining: a lookup of this node's id, then lookups that fill the buckets, from the far half of the key space inwards.
 
-use super::{QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
+use crate::task::{QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Event, outcome};
 
 #[derive(Debug, Default)]

@@ -2,9 +2,9 @@
 
 use core::cmp::Ordering;
 
-use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
+use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Duration, Event, Found, Key, Kind, Request, Response, StoreReply, Want, outcome,
 };

@@ -4,9 +4,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Ordering;
 
-use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask, Region};
+use crate::density::Region;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
+use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Duration, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request,
     Response, Source, StoreReply, Want, outcome,

@@ -2,8 +2,8 @@
 
 use alloc::vec::Vec;
 
-use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
+use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Contact, Duration, Event, MAX_CLOSER, QueryError, Request, Response, outcome};
 
 /// A request that no other peer can answer.

@@ -8,12 +8,12 @@
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::replicas::{self, Next, Replicas};
-use super::{
-    Hints, InvalidResponse, NextRepublish, PlacementPolicy, QueryAction, QueryEnd, QueryTask, Region,
-};
+use crate::density::Region;
 use crate::lookup::{A_FEW, Lookup, Step};
 use crate::record::{Kind, Record};
+use crate::replication::PlacementPolicy;
+use crate::replication::replicas::{self, Next, Replicas};
+use crate::task::{Hints, InvalidResponse, NextRepublish, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Duration, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, Verdict,
     outcome,

@@ -8,12 +8,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::lookup::{LookupConfig, Seed};
+use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
 use crate::{
     Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
     Want,
 };
-use crate::{Outcome, outcome};
+use crate::{FindValue, Outcome, Request, outcome};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{Kademlia, Pending};
-use crate::ping_schedule::PINGS_PER_ROUND;
+use crate::maintenance::PINGS_PER_ROUND;
 use crate::table::Entry;
 use crate::timers::Timer;
 use crate::{

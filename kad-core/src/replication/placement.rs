@@ -7,9 +7,10 @@
 use alloc::vec::Vec;
 
 use super::replicas::{self, Next, Replicas};
-use super::{NextRepublish, Region};
+use crate::density::Region;
 use crate::lookup::{A_FEW, Lookup};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
+use crate::task::NextRepublish;
 use crate::{
     Address, Contact, Key, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict,
 };

@@ -21,11 +21,11 @@ use crate::{Address, Contact, Kind, NodeId, Record, Verdict};
 const FETCHES_PER_HOLDER: usize = 2;
 
 /// Nodes that have acknowledged a record, and nodes that have refused it, with the reasons.
-pub(super) type Replies<A> = (Vec<Contact<A>>, Vec<(Contact<A>, Verdict)>);
+pub(crate) type Replies<A> = (Vec<Contact<A>>, Vec<(Contact<A>, Verdict)>);
 
 /// The replicas of one record, in the order in which their nodes were chosen.
 #[derive(Debug)]
-pub(super) struct Replicas<A> {
+pub(crate) struct Replicas<A> {
     /// Whether the record is offered before it is sent.
     is_offered: bool,
     replicas: Vec<Replica<A>>,
@@ -61,7 +61,7 @@ enum Sent {
 
 /// What a node is sent next of a record.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// An OFFER that names these holders.
     Offer(Vec<NodeId>),
     /// A STORE.
@@ -72,7 +72,7 @@ pub(super) enum Next {
 
 impl<A: Address> Replicas<A> {
     /// No replicas yet. Immutable records of at least `offer_threshold` bytes are offered before they are sent.
-    pub(super) fn new(record: &Record, offer_threshold: usize) -> Self {
+    pub(crate) fn new(record: &Record, offer_threshold: usize) -> Self {
         Self {
             is_offered: record.kind() == Kind::Immutable && record.as_bytes().len() >= offer_threshold,
             replicas: Vec::new(),
@@ -80,7 +80,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// Adds a node that should store the record, unless it was added before.
-    pub(super) fn add(&mut self, node: Contact<A>) {
+    pub(crate) fn add(&mut self, node: Contact<A>) {
         if !self.contains(node.id) {
             self.replicas.push(Replica {
                 node,
@@ -93,7 +93,7 @@ impl<A: Address> Replicas<A> {
         }
     }
 
-    pub(super) fn contains(&self, node: NodeId) -> bool {
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
         self.get(node).is_some()
     }
 
@@ -106,13 +106,13 @@ impl<A: Address> Replicas<A> {
     }
 
     /// Each node and its final answer.
-    pub(super) fn verdicts(&self) -> impl Iterator<Item = (&Contact<A>, Verdict)> {
+    pub(crate) fn verdicts(&self) -> impl Iterator<Item = (&Contact<A>, Verdict)> {
         let replicas = self.replicas.iter();
         replicas.filter_map(|replica| Some((&replica.node, replica.verdict?)))
     }
 
     /// The nodes that have acknowledged the record.
-    pub(super) fn holders(&self) -> impl Iterator<Item = &Contact<A>> {
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Contact<A>> {
         let acknowledged = self
             .verdicts()
             .filter(|(_, verdict)| verdict.is_acknowledgement());
@@ -120,7 +120,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The nodes that have acknowledged the record, and those that have refused it, with the reasons.
-    pub(super) fn replies(&self) -> Replies<A> {
+    pub(crate) fn replies(&self) -> Replies<A> {
         let refused = self
             .verdicts()
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
@@ -129,19 +129,19 @@ impl<A: Address> Replicas<A> {
     }
 
     /// Whether each node has given its final answer or failed.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         let mut replicas = self.replicas.iter();
         replicas.all(|replica| replica.verdict.is_some() || replica.has_failed)
     }
 
     /// The number of nodes that have not failed before their final answer.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         let counts = |replica: &&Replica<A>| !replica.has_failed || replica.verdict.is_some();
         self.replicas.iter().filter(counts).count()
     }
 
     /// How many of these have answered any message about the record.
-    pub(super) fn answered(&self) -> usize {
+    pub(crate) fn answered(&self) -> usize {
         let counts = |replica: &&Replica<A>| {
             replica.has_answered && (!replica.has_failed || replica.verdict.is_some())
         };
@@ -149,13 +149,13 @@ impl<A: Address> Replicas<A> {
     }
 
     /// Whether a node wants the record that it was offered.
-    pub(super) fn is_waiting(&self, node: NodeId) -> bool {
+    pub(crate) fn is_waiting(&self, node: NodeId) -> bool {
         self.get(node)
             .is_some_and(|replica| !replica.is_in_flight && !replica.has_failed && replica.verdict.is_none())
     }
 
     /// STOREs of the record that were not answered yet.
-    pub(super) fn stores_in_flight(&self) -> usize {
+    pub(crate) fn stores_in_flight(&self) -> usize {
         self.in_flight(Sent::Record).count()
     }
 
@@ -166,7 +166,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// What a node that waits for the record is sent next. If nothing is in flight, it is not [`Next::Wait`].
-    pub(super) fn next_for(&self, node: NodeId) -> Next {
+    pub(crate) fn next_for(&self, node: NodeId) -> Next {
         let sent = self.get(node).map_or(Sent::Nothing, |replica| replica.sent);
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
@@ -199,7 +199,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The message of [`next_for`](Self::next_for) was sent.
-    pub(super) fn on_sent(&mut self, node: NodeId, next: &Next) {
+    pub(crate) fn on_sent(&mut self, node: NodeId, next: &Next) {
         let sent = match next {
             Next::Wait => return,
             Next::Store => Sent::Record,
@@ -212,7 +212,7 @@ impl<A: Address> Replicas<A> {
     }
 
     /// A node has answered. False if it wants the value that it was offered.
-    pub(super) fn on_verdict(&mut self, node: NodeId, verdict: Verdict) -> bool {
+    pub(crate) fn on_verdict(&mut self, node: NodeId, verdict: Verdict) -> bool {
         let Some(replica) = self.get_mut(node) else {
             return true;
         };
@@ -225,14 +225,14 @@ impl<A: Address> Replicas<A> {
     }
 
     /// The query continues without the response of a node, which still counts if it comes.
-    pub(super) fn on_overdue(&mut self, node: NodeId) {
+    pub(crate) fn on_overdue(&mut self, node: NodeId) {
         if let Some(replica) = self.get_mut(node) {
             replica.is_in_flight = false;
         }
     }
 
     /// A node has failed. Returns whether it had not answered a message about the record.
-    pub(super) fn on_failure(&mut self, node: NodeId) -> bool {
+    pub(crate) fn on_failure(&mut self, node: NodeId) -> bool {
         let Some(replica) = self.get_mut(node) else {
             return false;
         };
@@ -242,7 +242,7 @@ impl<A: Address> Replicas<A> {
 }
 
 /// The OFFER of one record.
-pub(super) fn offer(record: &Record, holders: Vec<NodeId>) -> Offered {
+pub(crate) fn offer(record: &Record, holders: Vec<NodeId>) -> Offered {
     Offered {
         key: record.key(),
         expiry: record.expiry(),

@@ -12,7 +12,7 @@
 //!   the same time some rounds before.
 //!
 //! Each contact is PINGed once, and then answers, fails and is tried again at once, or is gone. One that does none of
-//! these, because this node could not send, is PINGed again outside of the rounds (`kademlia/upkeep.rs`).
+//! these, because this node could not send, is PINGed again outside of the rounds (`kademlia/maintenance.rs`).
 
 use crate::{Duration, Instant};
 

@@ -8,9 +8,9 @@
 
 use alloc::vec::Vec;
 
-use super::{Hints, InvalidResponse, QueryAction, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::MAX_RECORD_BYTES;
+use crate::task::{Hints, InvalidResponse, QueryAction, QueryTask};
 use crate::{
     Address, Contact, Duration, FindValue, Found, Key, Kind, NodeId, Record, ReplyId, Response, StoreEntry,
     StoreReply, UnixTime, Verdict, Want,

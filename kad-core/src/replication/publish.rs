@@ -19,9 +19,9 @@
 use alloc::vec::Vec;
 
 use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
-use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::{Lookup, Step};
 use crate::message::MAX_RECORDS;
+use crate::task::{Hints, InvalidResponse, NextRepublish, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
     Slot, StoreOp, StoreReply, UnixTime, Verdict, outcome,
@@ -112,19 +112,6 @@ pub(crate) struct Republish {
     pub(crate) records: u64,
     /// The longest delay after a due time.
     pub(crate) late_by: Duration,
-}
-
-/// When a record is published next.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextRepublish {
-    /// After the interval, or half of its lifetime.
-    Normal,
-    /// It is signed and was not renewed: after half of the remaining lifetime, but not ever more often.
-    Expiring,
-    /// All nodes refuse it permanently: after a part of the interval.
-    Refused,
-    /// Too few nodes have accepted it, and others may soon.
-    Retry,
 }
 
 impl Republish {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Instant;
-use crate::network_size::Samples;
+use crate::density::Samples;
 use crate::rng::Rng;
 
 const K: usize = 20;

@@ -16,10 +16,10 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use super::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::summary::{MAX_COMPARED, MAX_LISTED};
+use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Difference, Duration, Event, Fingerprint, Instant, NodeId, Record, Request, Response,
     Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,

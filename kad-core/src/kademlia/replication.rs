@@ -1,4 +1,4 @@
-//! The node's own records are published again, region by region (`query/publish.rs`).
+//! The node's own records are published again, region by region (`replication/publish.rs`).
 //!
 //! When a record is due, all records of its region that are due soon are published with it. So records that were
 //! published one by one come together, and a node with many keys republishes some regions at a time, no faster than its
@@ -11,10 +11,10 @@ use super::lookups::WRITE_PARALLELISM;
 use super::serving::Publisher;
 use super::{Kademlia, Pending};
 use crate::lookup::Lookup;
-use crate::query::{
-    DueRegion, FindValueTask, NextRepublish, PlacementPolicy, Publish, Republish, StoreReason, Task,
-};
+use crate::query::{FindValueTask, StoreReason, Task};
+use crate::replication::{DueRegion, PlacementPolicy, Publish, Republish};
 use crate::summary::MAX_PREFIX_BITS;
+use crate::task::NextRepublish;
 use crate::timers::Timer;
 use crate::{
     Address, Duration, Event, FindValue, Key, Kind, MAX_RECORD_BYTES, MAX_REPUBLISHED_REGIONS, Now, Outbox,
