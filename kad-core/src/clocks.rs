@@ -2,11 +2,11 @@
 //!
 //! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this node is stored, so that
 //! a change of this node's wall clock has its full effect at once. If the wall clock jumps ahead, the machine may have
-//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are PINGed again.
+//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are pinged again.
 //!
 //! The offset is the median over the 32 contacts of the table that answered a PING last: it is between two honest ones
-//! while fewer than half of these lie. Peers that are PINGed more often, because they are new or idle, are
-//! overrepresented. Each address group has one vote.
+//! while fewer than half of these lie. Peers that are pinged more often, because they are new or idle, are
+//! overrepresented. Each address group (IPv4 /24, IPv6 /48) counts once, with its latest reading.
 //!
 //! The offset is reported and can only delay the removal of records: they are removed once they have expired by this
 //! node's clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could
@@ -26,9 +26,6 @@ const MIN_READINGS: usize = 5;
 /// The least share of the contacts that could count, in percent: most of the first few may be wrong by chance.
 const MIN_PERCENT: usize = 75;
 
-/// Contacts of one address group (IPv4 /24, IPv6 /48) that count; a newer one replaces the oldest.
-const MAX_PER_SITE: usize = 1;
-
 /// The offset in seconds that causes a warning. Records are refused from
 /// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are right to a fraction
 /// of a second.
@@ -45,7 +42,7 @@ const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 /// wrong time server, it may be years ahead until it is set.
 const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Contacts that are PINGed at once after all clocks were dropped. The network of a machine that has just resumed may
+/// Contacts that are pinged at once after all clocks were dropped. The network of a machine that has just resumed may
 /// still be down, and contacts that fail twice leave the table.
 const PINGS_AT_ONCE: usize = 8;
 
@@ -54,7 +51,7 @@ const PINGS_AT_ONCE: usize = 8;
 struct Reading {
     /// The first 64 bits of its id.
     peer: u64,
-    /// Zero if its address has none.
+    /// Its address group; zero if it has none.
     subnet: u64,
     /// Its wall clock minus the monotonic clock of this node, in milliseconds.
     skew: i64,
@@ -121,14 +118,8 @@ impl Clocks {
     pub(crate) fn read(&mut self, peer: NodeId, subnet: Option<u64>, unix: UnixTime, at: Instant) {
         let ([peer, ..], subnet) = (peer.to_limbs(), subnet.unwrap_or_default());
         let skew = millis(unix).saturating_sub(monotonic_millis(at));
-        self.readings.retain(|reading| reading.peer != peer);
-        let same_site = |reading: &Reading| subnet != 0 && reading.subnet == subnet;
-        let of_site = self.readings.iter().filter(|reading| same_site(reading)).count();
-        if of_site >= MAX_PER_SITE
-            && let Some(oldest) = self.readings.iter().position(same_site)
-        {
-            self.readings.remove(oldest);
-        }
+        self.readings
+            .retain(|reading| reading.peer != peer && (subnet == 0 || reading.subnet != subnet));
         if self.readings.len() >= MAX_CLOCKS {
             self.readings.remove(0);
         }
@@ -161,11 +152,10 @@ impl Clocks {
     fn median(&self, now: Now) -> Option<i64> {
         let own = skew(now);
         let mut buffer = [0; MAX_CLOCKS];
-        let known = self.readings.len();
-        for (index, reading) in buffer.iter_mut().zip(&self.readings) {
-            *index = reading.skew.saturating_sub(own);
+        let known = &mut buffer[..self.readings.len()];
+        for (offset, reading) in known.iter_mut().zip(&self.readings) {
+            *offset = reading.skew.saturating_sub(own);
         }
-        let known = &mut buffer[..known];
         known.sort_unstable();
         let half = known.len() / 2;
         let middle = match known.len() {
@@ -250,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_before_a_sleep_is_forgotten_and_what_was_heard_before_a_clock_was_set_back_is_not() {
+    fn readings_are_dropped_after_a_sleep_but_not_when_the_clock_is_set_back() {
         for (ahead, left) in [
             (-86_400, 7),
             (0, 7),
@@ -264,13 +254,13 @@ mod tests {
             clocks.on_input(now(100, 0), now(100, ahead));
             assert_eq!(clocks.readings.len(), left, "{ahead} s");
         }
-        // A node that sleeps for an hour and hears its contacts again.
+        // A node that sleeps for an hour and reads the clocks of its contacts again.
         let mut clocks = read([0; 7]);
         assert_eq!(clocks.take_pings(), 0);
         assert_eq!(
             Clocks::new(Instant::ZERO).take_pings(),
             1,
-            "of none that was heard, one is asked"
+            "without a reading, one contact is pinged"
         );
         clocks.on_input(now(100, 0), now(100, 3_600));
         clocks.on_input(now(100, 3_600), now(100, 7_200));
@@ -285,21 +275,21 @@ mod tests {
     }
 
     #[test]
-    fn records_end_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
+    fn records_expire_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
         let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3);
         let right = Some(now(3_600, 0).unix);
         // One that is years ahead, one that is right, and one that starts in the past.
         assert_eq!(at(&read([0]), 300_000_000), right);
         assert_eq!(at(&read([0, 0, 900]), 0), right);
         assert_eq!(at(&read([0; 5]), -86_400), Some(now(3_600, -86_400).unix));
-        // Contacts that were not heard yet may say otherwise; without any there is only this node's clock.
+        // Contacts without a reading may differ; without any there is only this node's clock.
         let unread = Clocks::new(Instant::ZERO);
         assert_eq!(at(&unread, 0), None);
         assert_eq!(unread.earliest(now(3_600, 0), 0), right);
     }
 
     #[test]
-    fn no_record_ends_in_the_hour_after_a_start_or_after_the_clock_went_ahead() {
+    fn no_record_expires_in_the_hour_after_a_start_or_after_the_clock_went_ahead() {
         let mut clocks = read([0; 7]);
         assert_eq!(clocks.earliest(now(3_599, 0), 3), None);
         assert!(clocks.earliest(now(3_600, 0), 3).is_some());
@@ -311,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn few_contacts_say_nothing() {
+    fn few_readings_give_no_offset() {
         let clocks = read([900; 5]);
         assert_eq!(offset(&clocks, now(9, 0)), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 7), Some(900));
@@ -320,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_few_of_many_contacts_say_nothing() {
+    fn the_first_few_of_many_contacts_give_no_offset() {
         assert_eq!(read([900; 23]).offset(now(99, 0), 500), None);
         assert_eq!(read([900; 24]).offset(now(99, 0), 500), Some(900));
         assert_eq!(read([900; 7]).offset(now(99, 0), 10), Some(900));
@@ -346,19 +336,19 @@ mod tests {
     }
 
     #[test]
-    fn each_contact_and_each_site_counts_once() {
+    fn each_contact_and_each_address_group_counts_once() {
         let mut clocks = read([0; 5]);
         for lie in 0..100 {
             let at = now(lie, 0).monotonic;
             clocks.read(id(9), None, UnixTime::from_secs(lie), at);
             clocks.read(id(100 + lie), Some(1), UnixTime::from_secs(lie), at);
         }
-        assert_eq!(clocks.readings.len(), 5 + 1 + MAX_PER_SITE);
+        assert_eq!(clocks.readings.len(), 5 + 1 + 1);
         assert_eq!(offset(&clocks, now(100, 0)), Some(0));
     }
 
     #[test]
-    fn the_oldest_reading_makes_room() {
+    fn the_oldest_reading_is_dropped() {
         let clocks = read((0..100).map(|n| if n < 68 { 900 } else { 0 }));
         assert_eq!(clocks.readings.len(), MAX_CLOCKS);
         assert_eq!(offset(&clocks, now(200, 0)), Some(0));

@@ -1,4 +1,11 @@
-//! The size of the network, and whether a result is plausible.
+//! How dense nodes are in the key space: the size of the network, and whether a result is plausible.
+//!
+//! There are two estimates. The *sampled* one comes from lookups of random keys (`network_size.rs`). It is hard to
+//! distort, but up to a day old. The *local* one comes from the k contacts nearest to this node. It is current, but
+//! Sybil nodes can distort it. [`Density`] combines them for each decision that depends on the size of the network.
+//!
+//! Results that are implausibly *dense* are a Sybil cluster (`region.rs`). Results that are implausibly *sparse* make a
+//! lookup open further paths (`lookup/paths.rs`).
 
 mod network_size;
 mod region;
@@ -6,3 +13,85 @@ mod region;
 pub use self::network_size::NetworkSize;
 pub(crate) use self::network_size::Samples;
 pub(crate) use self::region::Region;
+use crate::summary::MAX_PREFIX_BITS;
+use crate::table::{ClosestScratch, RoutingTable};
+use crate::{Address, Config, Distance, Key, Prefix};
+
+/// The evidence of a node about the size of the network.
+pub(crate) struct Density<'a, A> {
+    samples: &'a Samples,
+    table: &'a RoutingTable<A>,
+    config: &'a Config,
+}
+
+impl<'a, A: Address> Density<'a, A> {
+    pub(crate) const fn new(samples: &'a Samples, table: &'a RoutingTable<A>, config: &'a Config) -> Self {
+        Self {
+            samples,
+            table,
+            config,
+        }
+    }
+
+    /// The sampled estimate, or the local one before the first sample.
+    pub(crate) fn estimate(&self) -> Option<NetworkSize> {
+        self.samples.network_size(self.config.k).or_else(|| self.local())
+    }
+
+    fn local(&self) -> Option<NetworkSize> {
+        let (k, own, mut scratch) = (
+            self.config.k,
+            self.table.local().to_key(),
+            ClosestScratch::default(),
+        );
+        let last = self.table.closest(own, k, &mut scratch).nth(k.checked_sub(1)?)?;
+        Some(NetworkSize::from_neighbours(k, last.contact.id.distance(own)))
+    }
+
+    /// The smallest likely network according to the samples alone.
+    pub(crate) fn lower_bound(&self) -> Option<NetworkSize> {
+        let size = self.samples.network_size(self.config.k)?;
+        Some(NetworkSize {
+            nodes: size.low,
+            ..size
+        })
+    }
+
+    /// The size with which Sybil clusters are detected; `None` if the defence is off.
+    ///
+    /// In a network that has grown since the samples, honest nodes would look like a cluster, so the local estimate
+    /// counts as well. An attacker who adds nodes around this node hides a cluster from this node alone.
+    pub(crate) fn for_sybil_defence(&self) -> Option<NetworkSize> {
+        let size = self.estimate().filter(|_| self.config.tuning.sybil_defence)?;
+        let local = self.local().map_or(0, |local| local.nodes);
+        let high = size.high.max(local).max(self.table.len() as u64 + 1);
+        Some(NetworkSize { high, ..size })
+    }
+
+    /// The distance from a key within which the results of a lookup are expected, and the distance that they should not
+    /// exceed by much. Both are zero without an estimate.
+    ///
+    /// If the local estimate is twice the sampled one, the network has grown, and the second distance uses the local
+    /// one. Otherwise colluding peers look as dense as honest ones: 30 % of such peers hid 2.7 % of the targets from
+    /// lookups, against 1.3 % with this rule.
+    pub(crate) fn radii(&self, results: usize) -> (Distance, Distance) {
+        let Some(size) = self.estimate() else {
+            return (Distance::ZERO, Distance::ZERO);
+        };
+        let grown = self
+            .local()
+            .filter(|local| local.nodes > size.nodes.saturating_mul(2));
+        (
+            size.radius(results as u64),
+            grown.unwrap_or(size).radius(results as u64),
+        )
+    }
+
+    /// The prefix of a key that k/2 to k nodes are expected to share.
+    pub(crate) fn prefix_of(&self, key: Key) -> Prefix {
+        let nodes = self.estimate().map_or(1, |size| size.nodes);
+        let regions = (nodes.saturating_mul(2) / self.config.k.max(1) as u64).max(1);
+        let bits = regions.ilog2().min(MAX_PREFIX_BITS.into()) as u8;
+        Prefix::new(key.to_limbs()[0], bits)
+    }
+}

@@ -1,36 +1,50 @@
-//! The state machine: inputs, outputs and one timer.
+//! The state machine: inputs, outputs and one deadline.
+//!
+//! [`Kademlia`] owns the routing table and the other parts, and carries out their decisions:
+//!
+//! | file | content |
+//! |---|---|
+//! | `queries.rs`, `lookups.rs` | how a query starts, advances and ends; the parameters of its lookup |
+//! | `requests.rs`, `timeouts.rs`, `dial_limits.rs` | requests to peers; late responses; which contacts may be dialled |
+//! | `contacts.rs` | which peers enter and leave the routing table |
+//! | `serving.rs`, `admission.rs` | responses to peers; which requests and records are refused |
+//! | `store.rs` | operations on the local store |
+//! | `maintenance.rs`, `replication.rs` | periodic work for the routing table and for records |
 
 mod admission;
+mod contacts;
 mod dial_limits;
 mod lookups;
 mod maintenance;
 mod queries;
-mod repair;
 mod replication;
 mod requests;
-mod role;
 mod serving;
-mod sybil_defence;
+mod store;
 mod timeouts;
 
 use alloc::sync::Arc;
-use alloc::vec::Vec;
+use core::mem;
 
-use self::serving::{Operation, Pending};
-use crate::clocks::{Change, Clocks};
-use crate::density::{NetworkSize, Samples};
+use self::store::PendingStoreOp;
+use crate::clocks::Clocks;
+use crate::density::{Density, NetworkSize, Samples};
 use crate::maintenance::Maintenance;
 use crate::peers::{Liveness, PeerNotes};
 use crate::query::Query;
-use crate::requests::{PendingRequest, TimeoutEstimator};
+use crate::replication::Replication;
+use crate::requests::{Requests, TimeoutEstimator};
 use crate::rng::Rng;
 use crate::slab::{Handle, Slab};
-use crate::table::{ClosestScratch, Entry, RoutingTable};
+use crate::table::{ClosestScratch, RoutingTable};
 use crate::timers::{Timer, Timers};
 use crate::write_limits::WriteLimits;
 use crate::{
-    Address, Command, Config, Event, Input, Instant, NodeId, Now, Outbox, Output, QueryId, Rejection, Stats,
+    Address, Command, Config, Event, Input, Instant, Key, NodeId, Now, Outbox, Output, Prefix, QueryId, Stats,
 };
+
+/// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond later.
+const MAX_TIMERS_PER_INPUT: usize = 64;
 
 /// A Kademlia node without clock, socket, disk or entropy.
 ///
@@ -38,39 +52,36 @@ use crate::{
 #[derive(Debug)]
 pub struct Kademlia<A> {
     config: Arc<Config>,
-    /// Whether this node is in client mode.
     client_mode: bool,
+    /// The clock readings passed to the latest call of `handle` or `query`.
+    now: Now,
+    /// The driver's outbox during such a call, and empty otherwise.
+    out: Outbox<A>,
     rng: Rng,
     table: RoutingTable<A>,
+    scratch: ClosestScratch,
     queries: Slab<Query<A>>,
-    requests: Slab<PendingRequest<A>>,
-    /// Operations that the store has not answered yet.
-    pending: Slab<Operation<A>>,
+    next_query: u64,
+    requests: Requests<A>,
+    store_ops: Slab<PendingStoreOp<A>>,
     timers: Timers,
     /// The deadline that the driver has; `None` if it has none, or if that has passed.
     deadline: Option<Instant>,
-    maintenance: Maintenance,
     timeouts: TimeoutEstimator,
-    /// When a request that had to wait for the uplink of this node last got through.
+    /// When a request that was queued for the uplink of this node last got through.
     uplink_progress: Instant,
     /// Until when small requests may have to wait behind large ones.
     uplink_busy_until: Instant,
-    /// Peers that are suspect or down.
     liveness: PeerNotes<A, Liveness>,
     /// Nodes that use the key of a contact at another address.
     duplicates: PeerNotes<A, ()>,
-    scratch: ClosestScratch,
+    maintenance: Maintenance,
+    replication: Replication,
     samples: Samples,
     write_limits: WriteLimits,
     clocks: Clocks,
-    /// The clock readings passed to the latest call of [`handle`](Self::handle).
-    now: Now,
-    next_query: u64,
     stats: Stats,
 }
-
-/// Timers that one [`Input::Timeout`] handles, to limit its output. The rest follows a microsecond later.
-const MAX_TIMERS_PER_INPUT: usize = 64;
 
 impl<A: Address> Kademlia<A> {
     /// A node with an empty routing table. The generator with this `seed` only varies timers and chooses random keys:
@@ -78,44 +89,42 @@ impl<A: Address> Kademlia<A> {
     #[must_use]
     pub fn new(local: NodeId, config: Arc<Config>, seed: u64, now: Now) -> Self {
         let mut rng = Rng::new(seed);
-        let maintenance = Maintenance::new(&config, &mut rng, now.monotonic);
-        let mut timers = Timers::default();
-        timers.set(Timer::Maintenance, maintenance.next());
-        Self {
+        let mut node = Self {
             client_mode: config.client_mode,
-            rng,
+            now,
+            out: Outbox::new(),
             table: RoutingTable::new(local, config.table.clone()),
+            scratch: ClosestScratch::default(),
             queries: Slab::new(),
+            next_query: 0,
             requests: Slab::new(),
-            pending: Slab::new(),
-            timers,
+            store_ops: Slab::new(),
+            timers: Timers::default(),
             deadline: None,
-            maintenance,
             timeouts: TimeoutEstimator::default(),
             uplink_progress: now.monotonic,
             uplink_busy_until: now.monotonic,
             liveness: PeerNotes::new(),
             duplicates: PeerNotes::new(),
-            scratch: ClosestScratch::default(),
+            replication: Replication::new(&config, &mut rng, now.monotonic),
+            maintenance: Maintenance::new(&config, &mut rng, now.monotonic),
             samples: Samples::new(),
-            write_limits: WriteLimits::new(),
+            write_limits: WriteLimits::new(admission::REWRITE_BURST, config.tuning.rewrite_every),
             clocks: Clocks::new(now.monotonic),
-            now,
-            next_query: 0,
             stats: Stats::default(),
+            rng,
             config,
-        }
+        };
+        node.set_maintenance_timer();
+        node
     }
 
     /// Starts a query of the application, and returns the id that names it in its [`Event`]. The query may
     /// have ended already: `out` has the event then.
     pub fn query(&mut self, now: Now, command: Command<A>, out: &mut Outbox<A>) -> QueryId {
-        self.clocks.on_input(self.now, now);
-        self.now = now;
         let id = QueryId(self.next_query);
         self.next_query += 1;
-        self.on_command(now, id, command, out);
-        self.output_deadline(out);
+        self.step(now, out, |node| node.on_command(id, command));
         id
     }
 
@@ -123,10 +132,25 @@ impl<A: Address> Kademlia<A> {
     ///
     /// `now` must not go back on its monotonic clock; the wall clock may jump.
     pub fn handle(&mut self, now: Now, input: Input<A>, out: &mut Outbox<A>) {
+        self.step(now, out, |node| node.on_input(input));
+    }
+
+    /// Runs `work` with the driver's clock readings and outbox, then outputs the deadline if it has changed.
+    fn step(&mut self, now: Now, out: &mut Outbox<A>, work: impl FnOnce(&mut Self)) {
         self.clocks.on_input(self.now, now);
         self.now = now;
+        mem::swap(&mut self.out, out);
+        work(self);
+        mem::swap(&mut self.out, out);
+        let next = self.next_deadline();
+        if self.deadline.replace(next) != Some(next) {
+            out.push(Output::Deadline(next));
+        }
+    }
+
+    fn on_input(&mut self, input: Input<A>) {
         match input {
-            Input::Cancel { query } => self.on_cancel(now, query, out),
+            Input::Cancel { query } => self.on_cancel(query),
             Input::Request {
                 from,
                 authenticated,
@@ -134,35 +158,32 @@ impl<A: Address> Kademlia<A> {
                 reply_to,
                 request,
             } => {
-                self.on_sender(now, &from, authenticated, client_mode, out);
-                match authenticated || request.is_lookup() {
-                    true => self.on_request(now, &from, client_mode, reply_to, request, out),
-                    false => {
-                        let response = self.reject(Rejection::Unsupported);
-                        out.push(Output::Response { reply_to, response });
-                    }
-                }
+                self.on_sender(&from, authenticated, client_mode);
+                self.on_request(from, authenticated, client_mode, reply_to, request);
             }
             Input::Proven { id, address } => self.on_proven(Handle::from_u64(id.0), address),
-            Input::Progress { id, sent } => self.on_progress(now, Handle::from_u64(id.0), sent, out),
-            Input::Response { id, response, rtt } => {
-                self.on_response(now, Handle::from_u64(id.0), response, rtt, out);
-            }
-            Input::Failure { id, failure } => self.on_failure(now, Handle::from_u64(id.0), failure, out),
-            Input::Store { id, reply } => self.on_store_reply(now, Handle::from_u64(id.0), reply, out),
-            Input::Stays { contact, not_at } => self.on_stays(now, &contact, not_at, out),
-            Input::Gone { contact } => self.on_gone(now, &contact, out),
-            Input::Role { client_mode } => self.set_mode(now, client_mode, out),
-            Input::Timeout => self.on_timeout(now, out),
+            Input::Progress { id, sent } => self.on_progress(Handle::from_u64(id.0), sent),
+            Input::Response { id, response, rtt } => self.on_response(Handle::from_u64(id.0), response, rtt),
+            Input::Failure { id, failure } => self.end_request(Handle::from_u64(id.0), failure.into()),
+            Input::Store { id, reply } => self.on_store_reply(Handle::from_u64(id.0), reply),
+            Input::Stays { contact, not_at } => self.on_duplicate_key(&contact, not_at),
+            Input::Gone { contact } => self.on_address_lost(&contact),
+            Input::Role { client_mode } => self.set_mode(client_mode),
+            Input::Timeout => self.on_timeout(),
         }
-        self.output_deadline(out);
     }
 
-    fn output_deadline(&mut self, out: &mut Outbox<A>) {
-        let next = self.next_deadline();
-        if self.deadline.replace(next) != Some(next) {
-            out.push(Output::Deadline(next));
+    fn on_timeout(&mut self) {
+        self.deadline = None;
+        for _ in 0..MAX_TIMERS_PER_INPUT {
+            match self.timers.pop_due(self.now.monotonic) {
+                Some(Timer::Request(handle)) => self.on_request_timer(handle),
+                Some(Timer::Query(handle)) => self.on_query_timer(handle),
+                Some(Timer::Maintenance) => self.on_maintenance_timer(),
+                None => return,
+            }
         }
+        self.timers.postpone(self.now.monotonic);
     }
 
     /// When the next [`Input::Timeout`] is due.
@@ -195,9 +216,9 @@ impl<A: Address> Kademlia<A> {
             contacts: self.table.len(),
             queries: self.queries.len(),
             in_flight: self.requests.len(),
-            pending: self.pending.len(),
+            pending: self.store_ops.len(),
             network_size: self.network_size(),
-            clock_offset: self.clock_offset(),
+            clock_offset: self.clocks.offset(self.now, self.table.len()),
             ..self.stats
         }
     }
@@ -206,52 +227,26 @@ impl<A: Address> Kademlia<A> {
     /// k contacts.
     #[must_use]
     pub fn network_size(&self) -> Option<NetworkSize> {
-        self.samples.network_size(self.config.k).or_else(|| self.guess())
+        self.density().estimate()
     }
 
-    /// The estimate from the k nearest contacts alone.
-    fn guess(&self) -> Option<NetworkSize> {
-        let (k, own, mut scratch) = (self.config.k, self.local_id().to_key(), ClosestScratch::default());
-        let last = self.table.closest(own, k, &mut scratch).nth(k.checked_sub(1)?)?;
-        Some(NetworkSize::from_neighbours(k, last.contact.id.distance(own)))
+    /// The region of a key: the part of the key space around it in which k/2 to k nodes are expected.
+    /// [`Command::StoreMany`] stores the records of one region together.
+    #[must_use]
+    pub fn region_of(&self, key: Key) -> Prefix {
+        self.density().prefix_of(key)
     }
 
-    fn clock_offset(&self) -> Option<i64> {
-        self.clocks.offset(self.now, self.table.len())
+    fn density(&self) -> Density<'_, A> {
+        Density::new(&self.samples, &self.table, &self.config)
     }
 
-    /// Notifies the application if the wall clock is wrong, or right again. PINGs contacts to learn their clocks if too
-    /// few are known.
-    fn check_clock(&mut self, now: Now, out: &mut Outbox<A>) {
-        let (table, clocks) = (&self.table, &mut self.clocks);
-        let count = clocks.take_pings();
-        let unheard = |entry: &Entry<'_, A>| entry.failures == 0 && !clocks.has_reading(entry.contact.id);
-        let unheard = table.contacts().filter(unheard).take(count);
-        let unheard: Vec<_> = unheard.map(|entry| entry.contact.clone()).collect();
-        for contact in unheard {
-            self.probe(now, contact, out);
-        }
-        let change = self.clocks.check(self.clock_offset());
-        let event = match change {
-            Some(Change::Off(offset)) => Event::ClockOff { offset },
-            Some(Change::Right) => Event::ClockRight,
-            None => return,
-        };
-        out.push(Output::Event(event));
+    /// This node's id, if this node stores records for others.
+    fn holder_id(&self) -> Option<NodeId> {
+        (self.config.stores && !self.client_mode).then(|| self.local_id())
     }
 
-    fn on_timeout(&mut self, now: Now, out: &mut Outbox<A>) {
-        self.deadline = None;
-        for _ in 0..MAX_TIMERS_PER_INPUT {
-            let Some(owner) = self.timers.pop_due(now.monotonic) else {
-                return;
-            };
-            match owner {
-                Timer::Request(index) => self.on_request_timer(now, index, out),
-                Timer::Query(index) => self.on_query_timer(now, index, out),
-                Timer::Maintenance => self.on_maintenance_timer(now, out),
-            }
-        }
-        self.timers.postpone(now.monotonic);
+    fn emit(&mut self, event: Event<A>) {
+        self.out.push(Output::Event(event));
     }
 }

@@ -1,9 +1,9 @@
-//! What a node remembers for a while about peers at one address: that they failed to answer there, for example.
+//! Short-lived state of peers, mainly their liveness: alive, suspect or down.
 
 use alloc::collections::BTreeMap;
 
 use crate::lookup::Namers;
-use crate::{Contact, Instant, NodeId};
+use crate::{Address, Contact, Instant, NodeId};
 
 /// Notes kept at most; beyond, the one that expires first is dropped. Half of the contacts of a large table, as
 /// suspects and as many that are down.
@@ -40,23 +40,22 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
     }
 
     pub(crate) fn insert(&mut self, contact: &Contact<A>, value: T, until: Instant) {
-        if self.0.len() >= MAX_NOTES && !self.0.contains_key(&contact.id) {
-            let first = self.0.iter().min_by_key(|(_, note)| note.until);
-            let first = first.map(|(&id, _)| id);
-            first.map(|id| self.0.remove(&id));
+        if self.0.len() >= MAX_NOTES
+            && !self.0.contains_key(&contact.id)
+            && let Some((&first, _)) = self.0.iter().min_by_key(|(_, note)| note.until)
+        {
+            self.0.remove(&first);
         }
         let address = contact.address.clone();
-        self.0.insert(
-            contact.id,
-            Note {
-                address,
-                until,
-                value,
-            },
-        );
+        let note = Note {
+            address,
+            until,
+            value,
+        };
+        self.0.insert(contact.id, note);
     }
 
-    pub(crate) fn remove(&mut self, id: NodeId) {
+    fn remove(&mut self, id: NodeId) {
         self.0.remove(&id);
     }
 
@@ -76,6 +75,36 @@ impl<A: Clone + PartialEq, T> PeerNotes<A, T> {
     pub(crate) fn iter(&self, now: Instant) -> impl Iterator<Item = (&A, &T)> {
         let current = self.0.values().filter(move |note| now < note.until);
         current.map(|note| (&note.address, &note.value))
+    }
+}
+
+impl<A: Address> PeerNotes<A, Liveness> {
+    pub(crate) fn is_suspect(&self, contact: &Contact<A>, now: Instant) -> bool {
+        self.get(contact, now) == Some(&Liveness::Suspect)
+    }
+
+    pub(crate) fn is_down(&self, contact: &Contact<A>, now: Instant) -> bool {
+        matches!(self.get(contact, now), Some(Liveness::Down { .. }))
+    }
+
+    /// The addresses at which peers are down, each with the peers that named it.
+    pub(crate) fn down(&self, now: Instant) -> impl Iterator<Item = (&A, Namers)> {
+        self.iter(now).filter_map(|(address, liveness)| match *liveness {
+            Liveness::Down { named_by } => Some((address, named_by)),
+            Liveness::Suspect => None,
+        })
+    }
+
+    /// A message of a peer has arrived. A failure at another host still counts against the peers that named that host,
+    /// or a liar could clear its failures with the keys of the ids that it made up.
+    pub(crate) fn mark_alive(&mut self, peer: &Contact<A>, now: Instant) {
+        if let Some((failed, Liveness::Down { named_by })) = self.of(peer.id, now)
+            && !named_by.is_empty()
+            && !failed.all_groups().contains(&peer.address.groups())
+        {
+            return;
+        }
+        self.remove(peer.id);
     }
 }
 

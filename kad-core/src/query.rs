@@ -1,8 +1,4 @@
-//! Queries: what the application or the node itself wants, as a lookup and what is done on its way.
-//!
-//! A query never sends. The state machine calls [`Query::next`] until that returns [`QueryAction::Wait`] or
-//! [`QueryAction::Finish`], carries out each action, and reports the results. What differs between the kinds of queries
-//! is in the implementations of [`QueryTask`].
+//! A running query: its lookup, its requests, and the task that decides what to do next (`task.rs`).
 
 mod bootstrap;
 mod find_node;
@@ -14,33 +10,37 @@ mod transfer_times;
 use alloc::vec::Vec;
 
 pub(crate) use self::bootstrap::Bootstrap;
-pub(crate) use self::find_node::{FindNode, peer_record_query};
+pub(crate) use self::find_node::FindNode;
 pub(crate) use self::find_value::FindValueTask;
 pub(crate) use self::single::SingleRequest;
 pub(crate) use self::store::{StoreReason, StoreTask};
-pub(crate) use self::transfer_times::TransferTimes;
-use crate::density::Region;
+use self::transfer_times::TransferTimes;
 use crate::lookup::{Lookup, Namers};
-use crate::replication::{AntiEntropy, IncomingOffer, Publish};
+use crate::replication::{AntiEntropy, Direction, IncomingOffer, Publish};
+use crate::requests::{OFFER_TIMEOUT, PendingRequest};
 use crate::slab::Handle;
 use crate::task::{InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Duration, Event, Instant, MAX_CLOSER, NodeId, QueryError, QueryId, QueryStats,
-    Response, StoreReply,
+    Address, Contact, Duration, Event, Instant, MAX_CLOSER, NodeId, QUERY_TIMEOUT, QueryError, QueryId,
+    QueryStats, Response, StoreReply,
 };
+
+/// How often a bulk transfer checks for slow peers.
+const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A query that has not ended.
 #[derive(Debug)]
 pub(crate) struct Query<A> {
     /// Its name in events to the application; `None` for the node's own queries.
     pub(crate) id: Option<QueryId>,
-    /// The application was notified that enough peers hold its record. It is notified once more at the end.
+    /// The application was notified that a quorum holds its record. It is notified once more at the end.
     pub(crate) is_reported: bool,
     pub(crate) started: Instant,
-    /// When a peer last took or gave records; at first when the query started.
+    /// When records were last transferred; at first when the query started.
     pub(crate) progress: Instant,
-    /// How long peers took lately to take or give records.
-    pub(crate) transfer_times: TransferTimes,
+    transfer_times: TransferTimes,
+    last_rtt: Duration,
+    pub(crate) last_error: QueryError,
     pub(crate) stats: QueryStats,
     /// The requests whose responses it waits for, at most twice k.
     pub(crate) requests: Vec<Handle>,
@@ -90,63 +90,76 @@ impl<A: Address> Task<A> {
 }
 
 impl<A: Address> Query<A> {
+    pub(crate) fn new(id: Option<QueryId>, task: Task<A>, lookup: Option<Lookup<A>>, now: Instant) -> Self {
+        Self {
+            id,
+            is_reported: false,
+            started: now,
+            progress: now,
+            transfer_times: TransferTimes::default(),
+            last_rtt: Duration::ZERO,
+            last_error: QueryError::Unanswered,
+            stats: QueryStats::default(),
+            requests: Vec::new(),
+            lookup,
+            task,
+        }
+    }
+
     pub(crate) fn next(&mut self) -> QueryAction<A> {
         let idle = self.requests.is_empty();
         self.task.as_dyn_mut().next(self.lookup.as_mut(), idle)
     }
 
-    /// A peer has sent a response of the kind that was asked for. Of the contacts in it, the lookup takes those that
-    /// are `alive`.
+    /// When its timer fires next. It times out for lack of progress, whatever the amount of data and the speed of the
+    /// link.
+    pub(crate) fn next_deadline(&self, now: Instant) -> Instant {
+        let timeout = self.progress + QUERY_TIMEOUT;
+        match self.task {
+            // The peer that sent the OFFER waits no longer.
+            Task::IncomingOffer(_) => self.started + OFFER_TIMEOUT,
+            _ if self.is_bulk() => timeout.min(now + STRAGGLER_CHECK_INTERVAL),
+            _ => timeout,
+        }
+    }
+
+    /// Takes a response that matches its request. The lookup gets those of its contacts that are alive.
     pub(crate) fn on_response(
         &mut self,
         from: &Contact<A>,
         response: Response<A>,
-        took: Duration,
-        alive: impl Fn(&Contact<A>) -> bool,
+        is_alive: impl Fn(&Contact<A>) -> bool,
     ) -> Result<(), InvalidResponse> {
-        let hints = self.task.as_dyn_mut().on_response(from, response, took)?;
+        let hints = self.task.as_dyn_mut().on_response(from, response)?;
         if let Some(lookup) = &mut self.lookup {
             let closer = hints.closer.into_iter().take(MAX_CLOSER);
-            lookup.on_response(from, closer.filter(alive));
-            if hints.is_no_result {
+            lookup.on_response(from, closer.filter(is_alive));
+            if hints.is_excluded {
                 lookup.exclude(from.id);
             }
         }
         Ok(())
     }
 
-    /// A peer has just answered: if it is the nearest so far, this is when it was reached.
-    pub(crate) fn note_nearest(&mut self, from: NodeId, now: Instant) {
-        let nearest = self.lookup.as_ref().and_then(|lookup| lookup.results().next());
-        if nearest.is_some_and(|nearest| nearest.id == from) {
+    /// Records the timing of the valid response to a request.
+    pub(crate) fn record_timing(&mut self, request: &PendingRequest<A>, rtt: Duration, now: Instant) {
+        self.last_rtt = rtt;
+        if request.kind.waits_for_disk() {
+            self.progress = now;
+        }
+        if request.kind.is_transfer() && self.is_bulk() {
+            self.transfer_times
+                .add(request.created, now.since(request.created));
+        }
+        if self.nearest_result() == Some(request.contact.id) {
             self.stats.nearest_after = now.since(self.started);
         }
     }
 
-    /// A peer has taken or given records that were asked for at `sent`. `is_transfer`: the response time shows how fast
-    /// the peer is.
-    pub(crate) fn note_progress(&mut self, sent: Instant, now: Instant, is_transfer: bool) {
-        self.progress = now;
-        if is_transfer && self.is_bulk() {
-            self.transfer_times.add(sent, now.since(sent));
-        }
-    }
-
-    /// Whether it moves many records, so that a slow peer delays it.
-    pub(crate) const fn is_bulk(&self) -> bool {
-        matches!(self.task, Task::Publish(_) | Task::AntiEntropy(_))
-    }
-
-    /// Whether a peer that was asked to take or give records at `sent` is much slower than the others.
-    pub(crate) fn is_straggler(&self, sent: Instant, now: Instant) -> bool {
-        self.is_bulk() && self.transfer_times.is_slow(sent, now)
-    }
-
     pub(crate) fn on_failure(&mut self, id: NodeId) {
-        let refused = self.task.as_dyn_mut().on_failure(id);
+        let has_not_stored = self.task.as_dyn_mut().on_failure(id);
         match &mut self.lookup {
-            // It answered before and then did not take the record: another peer must hold it.
-            Some(lookup) if refused && lookup.has_answered(id) => lookup.exclude(id),
+            Some(lookup) if has_not_stored && lookup.has_answered(id) => lookup.exclude(id),
             Some(lookup) => lookup.on_failure(id),
             None => {}
         }
@@ -154,23 +167,21 @@ impl<A: Address> Query<A> {
 
     /// The query continues without the response, which is still used if it comes.
     pub(crate) fn on_overdue(&mut self, id: NodeId) {
-        let refused = self.task.as_dyn_mut().on_overdue(id);
+        let has_not_stored = self.task.as_dyn_mut().on_overdue(id);
         match &mut self.lookup {
-            Some(lookup) if refused && lookup.has_answered(id) => lookup.exclude(id),
+            Some(lookup) if has_not_stored && lookup.has_answered(id) => lookup.exclude(id),
             Some(lookup) => lookup.on_overdue(id),
             None => {}
         }
     }
 
-    /// A contact may not be dialled yet. Returns whether the query asks for it again later.
-    pub(crate) fn defer(&mut self, id: NodeId) -> bool {
-        self.lookup.as_mut().is_some_and(|lookup| lookup.defer(id))
+    pub(crate) fn on_store_reply(&mut self, reply: StoreReply) {
+        self.task.as_dyn_mut().on_store_reply(reply);
     }
 
-    /// The peers that named the address at which a contact is asked.
-    pub(crate) fn namers(&self, id: NodeId) -> Namers {
-        let lookup = self.lookup.as_ref();
-        lookup.map_or_else(Namers::default, |lookup| lookup.namers(id))
+    /// A contact may not be dialled yet. Returns whether the query asks it later.
+    pub(crate) fn defer(&mut self, id: NodeId) -> bool {
+        self.lookup.as_mut().is_some_and(|lookup| lookup.defer(id))
     }
 
     /// A contact must not be dialled at the address that other peers have named.
@@ -181,70 +192,81 @@ impl<A: Address> Query<A> {
         self.on_failure(id);
     }
 
-    /// The response is late: another peer is asked as well.
-    pub(crate) fn on_slow(&mut self, id: NodeId) {
-        if let Some(lookup) = &mut self.lookup {
-            lookup.on_slow(id);
+    /// The peers that named the address of a contact; `None` if the contact has proven it by answering the lookup.
+    pub(crate) fn namers(&self, id: NodeId) -> Option<Namers> {
+        match &self.lookup {
+            Some(lookup) => (!lookup.has_answered(id)).then(|| lookup.namers(id)),
+            None => Some(Namers::default()),
         }
     }
 
-    /// Why the next failure happens; it comes before [`on_failure`](Self::on_failure).
-    pub(crate) const fn explain(&mut self, error: QueryError) {
-        if let Task::Single(task) = &mut self.task {
-            task.error = error;
+    /// Whether the application waits for its event.
+    pub(crate) const fn is_awaited(&self) -> bool {
+        self.id.is_some() && !self.is_reported
+    }
+
+    /// Whether it moves many records, so that a slow peer delays it.
+    const fn is_bulk(&self) -> bool {
+        matches!(self.task, Task::Publish(_) | Task::AntiEntropy(_))
+    }
+
+    /// Whether it republishes own records, or reads the newer version of one.
+    pub(crate) fn is_republishing(&self) -> bool {
+        match &self.task {
+            Task::Store(task) => task.reason() == StoreReason::Replicate,
+            Task::Publish(_) | Task::FindValue(_) => self.id.is_none(),
+            _ => false,
         }
     }
 
-    pub(crate) fn on_store_reply(&mut self, reply: StoreReply) {
-        self.task.as_dyn_mut().on_store_reply(reply);
+    pub(crate) fn compares(&self, direction: Direction) -> bool {
+        matches!(&self.task, Task::AntiEntropy(task) if task.direction() == direction)
     }
 
-    /// Whether the application need not wait for the rest.
+    /// Whether a request of a bulk transfer takes much longer than the others.
+    pub(crate) fn is_straggler(&self, request: &PendingRequest<A>, now: Instant) -> bool {
+        request.kind.is_transfer() && self.transfer_times.is_slow(request.created, now)
+    }
+
+    /// Whether enough peers hold its record, so that the application need not wait for the others.
     pub(crate) fn has_quorum(&self) -> bool {
-        self.task.as_dyn().has_quorum(self.lookup.as_ref())
+        matches!((&self.task, &self.lookup), (Task::Store(task), Some(lookup)) if task.has_quorum(lookup))
     }
 
-    /// Whether most of the peers that were asked have answered. If not, the connection or the processor of this node is
-    /// likely slow, and not the peers.
+    /// Whether most of the peers that were asked have answered.
     pub(crate) fn is_mostly_answered(&self) -> bool {
         self.task.as_dyn().is_mostly_answered() && self.lookup.as_ref().is_none_or(Lookup::is_mostly_answered)
     }
 
-    /// Hops to the latest holder that was found, or to the nearest peer that answered.
-    fn hops(&self) -> u8 {
-        let Some(lookup) = &self.lookup else { return 0 };
-        let nearest = || lookup.results().next().map(|contact| contact.id);
-        let reached = self.task.as_dyn().last_holder().or_else(nearest);
-        reached.and_then(|id| lookup.depth(id)).unwrap_or_default()
+    fn nearest_result(&self) -> Option<NodeId> {
+        Some(self.lookup.as_ref()?.results().next()?.id)
     }
 
-    /// What it took until now.
-    fn stats(&self, now: Instant) -> QueryStats {
-        QueryStats {
-            took: now.since(self.started),
-            hops: self.hops(),
-            ..self.stats
-        }
+    /// Hops to the latest holder that a read has found, or to the nearest peer that answered.
+    fn hops(&self) -> Option<u8> {
+        let holder = match &self.task {
+            Task::FindValue(task) => task.last_holder(),
+            _ => None,
+        };
+        self.lookup
+            .as_ref()?
+            .depth(holder.or_else(|| self.nearest_result())?)
     }
 
-    /// Whether a peer has answered the lookup.
-    pub(crate) fn has_response_from(&self, id: NodeId) -> bool {
-        self.lookup.as_ref().is_some_and(|lookup| lookup.has_answered(id))
-    }
-
-    /// The region of its key, if it defends that against Sybil nodes.
-    pub(crate) fn region(&self) -> Option<&Region> {
-        self.task.as_dyn().region()
-    }
-
-    /// The event for the application, with everything that is known by now. `contacts`: how many the routing table has.
+    /// The event for the application, with the result so far. `contacts` is the size of the routing table.
     pub(crate) fn event(&self, contacts: usize, now: Instant) -> Option<Event<A>> {
         let end = QueryEnd {
             query: self.id?,
-            stats: self.stats(now),
+            stats: QueryStats {
+                took: now.since(self.started),
+                hops: self.hops().unwrap_or_default(),
+                ..self.stats
+            },
             contacts,
+            rtt: self.last_rtt,
             error: match (&self.task, self.stats.requests) {
-                (Task::Single(task), _) => task.error,
+                (Task::Single(_), 0) => QueryError::NotAsked,
+                (Task::Single(_), _) => self.last_error,
                 (_, 0) => QueryError::NoContacts,
                 (_, _) => QueryError::Unanswered,
             },

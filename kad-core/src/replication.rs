@@ -1,12 +1,165 @@
-//! Keeps records at the nodes nearest to their keys.
+//! Replication: keeps each record at the k nodes nearest to its key until it expires.
+//!
+//! | mechanism | when | files |
+//! |---|---|---|
+//! | publish | the application stores records | `query/store.rs` for one; `publish.rs` and `placement.rs` for many |
+//! | offer | an immutable value is large: holders fetch it from each other | `replicas.rs` sends, `offer.rs` receives |
+//! | republish | a record of this node is due | `publish.rs`, with all records of the region that are due soon |
+//! | repair | hourly: this node fetches the records that it should hold | `repair.rs` chooses the peers, `anti_entropy.rs` transfers |
+//! | handoff | this node leaves or becomes a client | the same |
+//! | stray check | a record is due for which this node is not responsible | the same |
+//! | read repair | a read finds holders of an older version | `query/find_value.rs`, `query/store.rs` |
+//!
+//! Each stored record has a *due time*. It is in the store, so replication continues after a restart where it was. A
+//! *scan* reads the due records: own ones are republished, and those of others get the stray check. [`Replication`] is
+//! the schedule of this work, and `kademlia/replication.rs` starts its queries.
 
 mod anti_entropy;
 mod offer;
 mod placement;
 mod publish;
+mod repair;
 pub(crate) mod replicas;
 
-pub(crate) use self::anti_entropy::{AntiEntropy, Assignment, Direction};
-pub(crate) use self::offer::{IncomingOffer, State as OfferState, Value as OfferedValue};
+use alloc::collections::BTreeSet;
+
+pub(crate) use self::anti_entropy::{AntiEntropy, Direction};
+pub(crate) use self::offer::{IncomingOffer, OfferedValue};
 pub(crate) use self::placement::PlacementPolicy;
-pub(crate) use self::publish::{DueRegion, Publish, Republish};
+pub(crate) use self::publish::{Publish, Republish};
+pub(crate) use self::repair::Planner;
+use crate::rng::Rng;
+use crate::task::NextRepublish;
+use crate::{Config, Duration, Instant, MAX_RECORD_BYTES, Now, StoreEntry, UnixTime};
+
+/// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
+/// another is acknowledged.
+pub(crate) const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
+
+/// The same where the application waits: 100 Mbit/s with round trips of 80 ms.
+pub(crate) const MAX_BULK_BYTES: usize = 1 << 20;
+
+/// Published immutable values of at least this many bytes are offered before they are sent: two more round trips take
+/// less time than 20 copies over an uplink of 10 Mbit/s.
+pub(crate) const OFFER_THRESHOLD: usize = 4096;
+
+/// The same when they are republished: nearly all holders have them, and an offer takes some 50 bytes.
+pub(crate) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
+
+/// A record that too few peers have accepted is republished after this time.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// The shortest time until a record is republished, however soon it expires: a lookup and its STOREs take some seconds.
+const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
+
+/// A signed record that its owner does not renew, or that all peers refuse, is republished after an eighth of the
+/// interval, three hours by default.
+const EXPIRING_DIVISOR: u32 = 8;
+
+/// When records expire, and are scanned and repaired. Each `poll_*` method returns whether its work is due, and then
+/// schedules the next time.
+#[derive(Debug)]
+pub(crate) struct Replication {
+    next_expiry: Instant,
+    next_scan: Instant,
+    next_repair: Instant,
+    /// Additional scans for own records that are due within two scan intervals. They are at whole seconds, which bounds
+    /// their number.
+    early_scans: BTreeSet<Instant>,
+    /// Whether the store is reading due records.
+    pub(crate) is_scanning: bool,
+    /// Whether more records are likely due than the last scan returned.
+    pub(crate) more_due: bool,
+    /// Whether a peer has ever sent records in a repair, or had the same ones.
+    pub(crate) has_repaired: bool,
+}
+
+impl Replication {
+    pub(crate) fn new(config: &Config, rng: &mut Rng, now: Instant) -> Self {
+        Self {
+            next_expiry: now + rng.shortened(config.expire()),
+            next_scan: now + rng.shortened(scan_interval(config)),
+            next_repair: now + rng.shortened(config.first_repair()),
+            early_scans: BTreeSet::new(),
+            is_scanning: false,
+            more_due: false,
+            has_repaired: false,
+        }
+    }
+
+    /// When the next work is due.
+    pub(crate) fn next(&self) -> Instant {
+        let next = self.next_expiry.min(self.next_scan).min(self.next_repair);
+        self.early_scans.first().map_or(next, |&scan| scan.min(next))
+    }
+
+    pub(crate) fn poll_expiry(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
+        poll(&mut self.next_expiry, config.expire(), rng, now)
+    }
+
+    pub(crate) fn poll_repair(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
+        poll(&mut self.next_repair, config.repair, rng, now)
+    }
+
+    pub(crate) fn poll_scan(&mut self, config: &Config, rng: &mut Rng, now: Instant) -> bool {
+        let is_early = self.early_scans.first().is_some_and(|&scan| scan <= now);
+        self.early_scans.retain(|&scan| scan > now);
+        let is_due = poll(&mut self.next_scan, scan_interval(config), rng, now) || is_early;
+        self.more_due |= is_due;
+        is_due
+    }
+
+    /// Delays the next regular scan, because the store fails to write.
+    pub(crate) fn postpone_scan(&mut self, now: Instant) {
+        self.next_scan = now + RETRY_DELAY;
+    }
+
+    /// Schedules the first repair of a node that has become a server.
+    pub(crate) fn repair_soon(&mut self, config: &Config, rng: &mut Rng, now: Instant) {
+        let soon = now.after(rng.shortened(config.first_repair()));
+        self.next_repair = self.next_repair.min(soon);
+    }
+
+    /// Returns when own records are due next: together, and before the first of them expires.
+    pub(crate) fn schedule_republish(
+        &mut self,
+        config: &Config,
+        rng: &mut Rng,
+        now: Now,
+        when: NextRepublish,
+        entries: &[StoreEntry],
+    ) -> UnixTime {
+        let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
+        let lifetime = records.map(|record| record.expiry().secs_since(now.unix)).min();
+        let half = lifetime.map_or(Duration::MAX, |secs| Duration::from_secs(secs / 2));
+        let wait = match when {
+            NextRepublish::Normal => half.min(config.republish),
+            // Halves of the remaining lifetime would become ever shorter.
+            NextRepublish::Expiring => half.clamp(config.republish / EXPIRING_DIVISOR, config.republish),
+            NextRepublish::Refused => half.min(config.republish / EXPIRING_DIVISOR),
+            NextRepublish::Retry => half.min(RETRY_DELAY),
+        };
+        let wait = rng.shortened(wait.max(MIN_REPUBLISH_DELAY));
+        if wait <= 2 * scan_interval(config) {
+            // The records may expire before a regular scan finds them.
+            let secs = (now.monotonic + wait).as_micros().div_ceil(1_000_000);
+            self.early_scans.insert(Instant::ZERO + Duration::from_secs(secs));
+        }
+        now.unix + wait
+    }
+}
+
+/// Whether `next` has come. It then moves on by `interval`, with jitter.
+fn poll(next: &mut Instant, interval: Duration, rng: &mut Rng, now: Instant) -> bool {
+    let is_due = *next <= now;
+    if is_due {
+        *next = now.after(rng.shortened(interval));
+    }
+    is_due
+}
+
+/// A minute, or less if the configured intervals are short.
+fn scan_interval(config: &Config) -> Duration {
+    let limit = config.repair.min(config.republish / 4);
+    Duration::from_secs(60).min(limit)
+}

@@ -3,10 +3,14 @@
 mod percentile;
 mod timeouts;
 
+use alloc::vec::Vec;
+
 pub(crate) use self::timeouts::{Deadlines, TimeoutEstimator};
 use crate::lookup::Namers;
-use crate::slab::Handle;
-use crate::{Contact, Duration, FindValue, Instant, QueryError, Request, Response};
+use crate::slab::{Handle, Slab};
+use crate::{
+    Address, Contact, Duration, Failure, Instant, NodeId, QueryError, Request, Response, Source, has_share,
+};
 
 /// The uplink of this node has stalled if no request that waits for it gets through for this time. A request of the
 /// largest size takes half of this at 50 kbit/s. Bytes of a response extend its deadlines by this time at most.
@@ -15,6 +19,55 @@ pub(crate) const UPLINK_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node answers an OFFER within this time, with [`Verdict::Wanted`](crate::Verdict) for the values that it could not
 /// fetch.
 pub(crate) const OFFER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// PINGs in flight to unknown peers, which might enter the table. Peers beyond the share of their address group are not
+/// pinged this time.
+const MAX_PROBES: usize = 32;
+
+/// Requests to one contact that end or are abandoned with its PING; those beyond reach their own deadlines.
+const MAX_ENDED_AT_ONCE: usize = 16;
+
+/// Abandoned requests in flight. Further ones are cancelled, and their peers do not count as failed.
+const MAX_ABANDONED: usize = 128;
+
+/// The requests in flight.
+pub(crate) type Requests<A> = Slab<PendingRequest<A>>;
+
+impl<A: Address> Requests<A> {
+    /// The peers to which a PING is in flight that checks whether they are alive.
+    pub(crate) fn probed(&self) -> impl Iterator<Item = &Contact<A>> {
+        let probes = self.values().filter(|request| request.is_probe());
+        probes.map(|probe| &probe.contact)
+    }
+
+    /// Whether a peer is being probed at this address. A PING to another address says nothing about this one.
+    pub(crate) fn is_probed(&self, contact: &Contact<A>) -> bool {
+        self.probed().any(|probed| probed == contact)
+    }
+
+    pub(crate) fn may_probe_unknown(&self, peer: &Contact<A>) -> bool {
+        self.probed().all(|probed| probed.id != peer.id)
+            && has_share(self.probed().map(Source::of), Source::of(peer), MAX_PROBES)
+    }
+
+    pub(crate) fn may_abandon_more(&self) -> bool {
+        let is_abandoned = |request: &&PendingRequest<A>| request.state == RequestState::Abandoned;
+        self.values().filter(is_abandoned).count() < MAX_ABANDONED
+    }
+
+    /// The matching requests to a contact, at most [`MAX_ENDED_AT_ONCE`].
+    pub(crate) fn to(&self, contact: &Contact<A>, matches: fn(&PendingRequest<A>) -> bool) -> Vec<Handle> {
+        let handles = self.handles(|request| request.contact == *contact && matches(request));
+        handles.take(MAX_ENDED_AT_ONCE).collect()
+    }
+
+    /// Records the current mode of a peer in the requests to it, as their responses may be older.
+    pub(crate) fn set_client_mode(&mut self, id: NodeId, is_client: bool) {
+        for request in self.values_mut().filter(|request| request.contact.id == id) {
+            request.is_to_client = is_client;
+        }
+    }
+}
 
 /// A request that was sent and has not ended.
 #[derive(Debug)]
@@ -25,7 +78,7 @@ pub(crate) struct PendingRequest<A> {
     /// The peers that named its address, unless that was proven.
     pub(crate) namers: Namers,
     pub(crate) kind: RequestKind,
-    /// When the core asked for it.
+    /// When the core output it.
     pub(crate) created: Instant,
     /// When it was sent: `created`, or when the peer's host acknowledged it if it had to wait for the uplink.
     pub(crate) sent: Instant,
@@ -75,6 +128,17 @@ pub(crate) enum RequestEnd {
     Cancelled,
 }
 
+impl From<Failure> for RequestEnd {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Unreachable | Failure::WrongIdentity => Self::Unreachable,
+            Failure::Busy => Self::Refused,
+            Failure::Malformed => Self::Invalid,
+            Failure::Local => Self::NotSent,
+        }
+    }
+}
+
 impl RequestEnd {
     /// Whether the core ended it because it took too long.
     pub(crate) const fn is_timeout(self) -> bool {
@@ -108,6 +172,11 @@ impl<A> PendingRequest<A> {
     pub(crate) const fn is_probe(&self) -> bool {
         self.query.is_none()
     }
+
+    /// Whether it is late, and no PING.
+    pub(crate) fn is_hedged(&self) -> bool {
+        self.state == RequestState::Hedged && self.kind != RequestKind::Ping
+    }
 }
 
 /// The request without its contents, to check the response against.
@@ -115,7 +184,7 @@ impl<A> PendingRequest<A> {
 pub(crate) enum RequestKind {
     Ping,
     FindNode,
-    FindValue(FindValue),
+    FindValue,
     Store {
         entries: usize,
     },
@@ -135,7 +204,7 @@ impl RequestKind {
         match request {
             Request::Ping => Self::Ping,
             Request::FindNode { .. } => Self::FindNode,
-            Request::FindValue(ask) => Self::FindValue(*ask),
+            Request::FindValue(_) => Self::FindValue,
             Request::Store { entries } => Self::Store {
                 entries: entries.len(),
             },
@@ -156,19 +225,19 @@ impl RequestKind {
         )
     }
 
-    /// Whether the response time shows how fast the peer is. That of an OFFER depends on the peers that it fetches
-    /// from.
+    /// Whether the response time shows how fast the peer transfers records. That of an OFFER depends on the peers that
+    /// it fetches from.
     pub(crate) const fn is_transfer(&self) -> bool {
         matches!(self, Self::Store { .. } | Self::Compare { .. } | Self::Fetch)
     }
 
-    /// Whether a response is of the kind that was asked for. A rejection always is.
+    /// Whether a response matches the request. A rejection always does.
     pub(crate) const fn fits<A>(&self, response: &Response<A>) -> bool {
         match (self, response) {
             (_, Response::Rejected(_))
             | (Self::Ping, Response::Pong { .. })
             | (Self::FindNode, Response::Nodes { .. })
-            | (Self::FindValue(_), Response::Values { .. })
+            | (Self::FindValue, Response::Values { .. })
             | (Self::Fetch, Response::Fetched { .. }) => true,
             (Self::Store { entries } | Self::Offer { entries, .. }, Response::Stored { verdicts, .. }) => {
                 verdicts.len() == *entries

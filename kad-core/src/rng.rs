@@ -1,6 +1,6 @@
 //! A small deterministic generator for jitter and refresh targets. Nothing that must be secret comes from here.
 
-use crate::{Distance, Duration};
+use crate::{Distance, Duration, Key, Prefix};
 
 /// SplitMix64 (Steele, Lea and Flood 2014): 64 bits of state, full period, good enough to spread timers.
 #[derive(Debug, Clone)]
@@ -32,6 +32,12 @@ impl Rng {
             }
         }
         Distance::from_limbs(limbs)
+    }
+
+    /// A random key with this prefix.
+    pub(crate) fn key_in(&mut self, prefix: Prefix) -> Key {
+        let free = prefix.bits() ^ prefix.last().to_limbs()[0];
+        Key::from_limbs([prefix.bits() | self.next_u64() & free, self.next_u64(), 0, 0])
     }
 
     /// The duration, shortened at random by up to an eighth, so that timers armed together do not fire together.

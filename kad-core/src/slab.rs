@@ -1,30 +1,24 @@
-//! Places that are reused, and handles that know when theirs was.
+//! A slab with generational handles, for queries, requests and store operations.
 //!
-//! Most nodes are idle most of the time, and what is under way at once has no small bound, so a slab that is empty owns
-//! no memory.
+//! An empty slab owns no memory, because most nodes are idle most of the time.
 
 use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
 
-/// Values at stable places. A handle names a place and the generation of its use, so a late answer never meets the
-/// wrong value.
+/// Values at stable indexes. Indexes are reused, but a late response never finds the value of a later request.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    entries: Vec<Entry<T>>,
+    /// Each value with its generation.
+    entries: Vec<Option<(u32, T)>>,
     free: Vec<u32>,
-    /// The generation of the next value. One count for all places, so that it outlives them.
-    next: u32,
-}
-
-#[derive(Debug)]
-struct Entry<T> {
-    generation: u32,
-    value: Option<T>,
+    /// One counter for all entries, so that it outlives them.
+    next_generation: u32,
 }
 
 /// Names a value of a [`Slab`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Handle {
-    pub(crate) index: u32,
+    index: u32,
     generation: u32,
 }
 
@@ -46,7 +40,7 @@ impl<T> Slab<T> {
         Self {
             entries: Vec::new(),
             free: Vec::new(),
-            next: 0,
+            next_generation: 0,
         }
     }
 
@@ -55,44 +49,33 @@ impl<T> Slab<T> {
     }
 
     pub(crate) fn insert(&mut self, value: T) -> Handle {
-        let generation = self.next;
-        self.next = generation.wrapping_add(1);
-        let entry = Entry {
-            generation,
-            value: Some(value),
-        };
-        let index = match self.free.pop() {
-            Some(index) => {
-                self.entries[index as usize] = entry;
-                index
+        let generation = self.next_generation;
+        self.next_generation = generation.wrapping_add(1);
+        let index = self.free.pop().unwrap_or_else(|| {
+            if self.entries.len() == self.entries.capacity() {
+                // A Vec begins with four entries. Most nodes have one query, which takes some hundred bytes.
+                self.entries.reserve_exact((self.entries.len() / 2).max(1));
             }
-            None => {
-                if self.entries.len() == self.entries.capacity() {
-                    // A Vec begins with four, and a query alone takes some hundred bytes. Most nodes have one.
-                    self.entries.reserve_exact((self.entries.len() / 2).max(1));
-                }
-                self.entries.push(entry);
-                (self.entries.len() - 1) as u32
-            }
-        };
+            self.entries.push(None);
+            (self.entries.len() - 1) as u32
+        });
+        self.entries[index as usize] = Some((generation, value));
         Handle { index, generation }
     }
 
+    pub(crate) fn get(&self, handle: Handle) -> Option<&T> {
+        let (generation, value) = self.entries.get(handle.index as usize)?.as_ref()?;
+        (*generation == handle.generation).then_some(value)
+    }
+
     pub(crate) fn get_mut(&mut self, handle: Handle) -> Option<&mut T> {
-        let index = self.entries.get_mut(handle.index as usize)?;
-        if index.generation == handle.generation {
-            index.value.as_mut()
-        } else {
-            None
-        }
+        let (generation, value) = self.entries.get_mut(handle.index as usize)?.as_mut()?;
+        (*generation == handle.generation).then_some(value)
     }
 
     pub(crate) fn remove(&mut self, handle: Handle) -> Option<T> {
-        let index = self.entries.get_mut(handle.index as usize)?;
-        if index.generation != handle.generation {
-            return None;
-        }
-        let value = index.value.take()?;
+        let entry = self.entries.get_mut(handle.index as usize)?;
+        let (_, value) = entry.take_if(|(generation, _)| *generation == handle.generation)?;
         if self.len() == 1 {
             (self.entries, self.free) = (Vec::new(), Vec::new());
         } else {
@@ -101,27 +84,39 @@ impl<T> Slab<T> {
         Some(value)
     }
 
-    /// The handle of whatever is at a place now.
-    pub(crate) fn handle_at(&self, index: u32) -> Option<Handle> {
-        let entry = self.entries.get(index as usize)?;
-        entry.value.as_ref().map(|_| Handle {
-            index,
-            generation: entry.generation,
-        })
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.entries.iter().flatten().map(|(_, value)| value)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.entries.iter_mut().filter_map(|entry| entry.value.as_mut())
+        self.entries.iter_mut().flatten().map(|(_, value)| value)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        self.entries.iter().enumerate().filter_map(|(index, entry)| {
-            let handle = Handle {
-                index: index as u32,
-                generation: entry.generation,
-            };
-            entry.value.as_ref().map(|value| (handle, value))
+    /// The handles of the values that match.
+    pub(crate) fn handles(&self, matches: impl Fn(&T) -> bool) -> impl Iterator<Item = Handle> {
+        (0..).zip(&self.entries).filter_map(move |(index, entry)| {
+            let &(generation, ref value) = entry.as_ref()?;
+            matches(value).then_some(Handle { index, generation })
         })
+    }
+
+    pub(crate) fn find(&self, matches: impl Fn(&T) -> bool) -> Option<Handle> {
+        self.handles(matches).next()
+    }
+}
+
+/// Only for a handle that the caller has just checked. Handles from inputs need [`Slab::get`].
+impl<T> Index<Handle> for Slab<T> {
+    type Output = T;
+
+    fn index(&self, handle: Handle) -> &T {
+        self.get(handle).expect("the caller has checked the handle")
+    }
+}
+
+impl<T> IndexMut<Handle> for Slab<T> {
+    fn index_mut(&mut self, handle: Handle) -> &mut T {
+        self.get_mut(handle).expect("the caller has checked the handle")
     }
 }
 

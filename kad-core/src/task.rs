@@ -1,68 +1,44 @@
 //! The interface between the state machine and each kind of query.
+//!
+//! A task sends nothing itself. The state machine calls [`QueryTask::next`] until that returns [`QueryAction::Wait`] or
+//! [`QueryAction::Finish`], carries out each action, and reports the results.
 
 use alloc::vec::Vec;
 
 use crate::density::Region;
 use crate::lookup::Lookup;
 use crate::{
-    Address, Contact, Duration, Event, FindValue, Finished, Key, NodeId, QueryError, QueryId, QueryStats,
-    Request, Response, StoreEntry, StoreOp, StoreReply,
+    Address, Contact, DueRecord, Duration, Event, FindValue, Finished, Found, Key, Kind, NodeId, QueryError,
+    QueryId, QueryStats, Record, Request, Response, StoreEntry, StoreOp, StoreReply, Verdict, Want,
 };
 
-/// What one kind of query does. The defaults are those of a query that does nothing but a lookup.
+/// What one kind of query does. The defaults are those of a plain lookup.
 pub(crate) trait QueryTask<A: Address> {
     /// The next action. `idle`: no response is awaited.
     fn next(&mut self, lookup: Option<&mut Lookup<A>>, idle: bool) -> QueryAction<A>;
 
-    /// Takes a response of the kind that was asked for, and returns what the lookup learns from it. `took`: how long
-    /// the response took, without the time to dial if that is known.
-    fn on_response(
-        &mut self,
-        _from: &Contact<A>,
-        response: Response<A>,
-        _took: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
-        match response {
-            Response::Nodes {
-                closer,
-                peer_record: None,
-            } => Ok(closer.into()),
-            _ => Err(InvalidResponse),
-        }
+    /// Takes a response that matches its request.
+    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+        Hints::from_nodes(response)
     }
 
-    /// A request has failed. Returns whether the peer did not take a record: if it answered the lookup before, it is no
-    /// result of it.
+    /// A request has failed. Returns whether the peer failed to store a record, which excludes it from the results of
+    /// the lookup even if it answered before.
     fn on_failure(&mut self, _id: NodeId) -> bool {
         false
     }
 
-    /// The query continues without a response, which is still used if it comes.
+    /// The query continues without a response, which is still used if it comes. Returns the same as `on_failure`.
     fn on_overdue(&mut self, id: NodeId) -> bool {
         self.on_failure(id)
     }
 
-    /// This node's store has answered.
+    /// The local store has replied.
     fn on_store_reply(&mut self, _reply: StoreReply) {}
-
-    /// Whether enough peers hold the record, so that the application need not wait for the others.
-    fn has_quorum(&self, _lookup: Option<&Lookup<A>>) -> bool {
-        false
-    }
 
     /// Whether most of the peers that were sent records have answered.
     fn is_mostly_answered(&self) -> bool {
         true
-    }
-
-    /// The peer that gave the result, if it was one.
-    fn last_holder(&self) -> Option<NodeId> {
-        None
-    }
-
-    /// The region of its key, if it defends that against Sybil nodes.
-    fn region(&self) -> Option<&Region> {
-        None
     }
 
     /// The event with the result so far; `None` for queries that only the node itself starts.
@@ -71,13 +47,110 @@ pub(crate) trait QueryTask<A: Address> {
     }
 }
 
-/// What all kinds of queries report at their end.
+/// What a task wants the state machine to do.
+#[derive(Debug)]
+pub(crate) enum QueryAction<A> {
+    /// Send a request to a peer.
+    Ask(Contact<A>, Request),
+    /// Read from the local store.
+    Store(StoreOp),
+    /// Write records of this node to the local store, with the time of the next republishing.
+    PutOwn {
+        entries: Vec<StoreEntry>,
+        when: NextRepublish,
+    },
+    /// Write records of other nodes to the local store. The quota of the peer `from` applies, if it chose them.
+    PutOthers {
+        entries: Vec<StoreEntry>,
+        from: Option<Contact<A>>,
+    },
+    /// Notify the application that the neighbourhood knows this node.
+    AnnounceJoined,
+    /// Start the lookup of the next bucket that is not full; end the query if there is none.
+    NextBucket,
+    /// Start the lookup of a random key in the current part of this region.
+    ProbeRegion(Region),
+    /// Start the lookup of the region of this key.
+    FindRegion(Key),
+    /// Nothing until the next response, failure or reply of the store.
+    Wait,
+    /// End the query.
+    Finish,
+}
+
+impl<A: Address> QueryAction<A> {
+    /// Asks a peer for the contacts nearest to the target of a lookup.
+    pub(crate) fn find_node(contact: Contact<A>, lookup: &Lookup<A>) -> Self {
+        let (target, peer_record) = (lookup.target(), false);
+        Self::Ask(contact, Request::FindNode { target, peer_record })
+    }
+
+    /// Continues the Sybil defence with the next part of the region, or ends the query after the last one.
+    pub(crate) fn probe_next_part(region: &mut Region) -> Self {
+        match region.next_part() {
+            true => Self::ProbeRegion(*region),
+            false => Self::Finish,
+        }
+    }
+
+    /// Ends the query if it is done, and waits otherwise.
+    pub(crate) const fn finish_if(is_done: bool) -> Self {
+        if is_done { Self::Finish } else { Self::Wait }
+    }
+}
+
+/// When an own record is republished next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NextRepublish {
+    /// After the interval, or half of its lifetime.
+    Normal,
+    /// It is signed and was not renewed: after half of the remaining lifetime, but not ever more often.
+    Expiring,
+    /// All nodes refuse it permanently: after a part of the interval.
+    Refused,
+    /// Too few nodes have accepted it, and others may soon.
+    Retry,
+}
+
+/// What a lookup learns from a response.
+#[derive(Debug)]
+pub(crate) struct Hints<A> {
+    /// Contacts that the peer named.
+    pub(crate) closer: Vec<Contact<A>>,
+    /// The peer cannot be a result of the lookup, as it declines to hold the record.
+    pub(crate) is_excluded: bool,
+}
+
+impl<A> Hints<A> {
+    /// From the response to a FIND_NODE that wanted no peer record.
+    pub(crate) fn from_nodes(response: Response<A>) -> Result<Self, InvalidResponse> {
+        match response {
+            Response::Nodes { closer, peer_record } if peer_record.is_none() => Ok(closer.into()),
+            _ => Err(InvalidResponse),
+        }
+    }
+}
+
+impl<A> From<Vec<Contact<A>>> for Hints<A> {
+    fn from(closer: Vec<Contact<A>>) -> Self {
+        let is_excluded = false;
+        Self { closer, is_excluded }
+    }
+}
+
+/// A response does not match its request.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct InvalidResponse;
+
+/// What all kinds of queries know at their end.
 #[derive(Debug)]
 pub(crate) struct QueryEnd {
     pub(crate) query: QueryId,
     pub(crate) stats: QueryStats,
     /// Contacts in the routing table.
     pub(crate) contacts: usize,
+    /// The round-trip time of the last response.
+    pub(crate) rtt: Duration,
     /// The error if there is no result.
     pub(crate) error: QueryError,
 }
@@ -93,76 +166,54 @@ impl QueryEnd {
     }
 }
 
-/// What a lookup learns from a response.
-#[derive(Debug)]
-pub(crate) struct Hints<A> {
-    /// Contacts that the peer named.
-    pub(crate) closer: Vec<Contact<A>>,
-    /// The peer cannot be a result of the lookup: it does not hold the record.
-    pub(crate) is_no_result: bool,
-}
-
-impl<A> From<Vec<Contact<A>>> for Hints<A> {
-    fn from(closer: Vec<Contact<A>>) -> Self {
-        let is_no_result = false;
-        Self { closer, is_no_result }
-    }
-}
-
-/// What a query wants done.
-#[derive(Debug)]
-pub(crate) enum QueryAction<A> {
-    /// Send a request to a peer.
-    Ask(Contact<A>, Request),
-    /// Read this node's store.
-    Get(FindValue),
-    /// Write records of this node to this node's store, with the time of the next republishing.
-    PutOwn {
-        entries: Vec<StoreEntry>,
-        when: NextRepublish,
-    },
-    /// Write records of other nodes to this node's store. The quota of the peer `from` applies, if it chose them.
-    PutOthers {
-        entries: Vec<StoreEntry>,
-        from: Option<Contact<A>>,
-    },
-    /// Another operation of this node's store.
-    Store(StoreOp),
-    /// Notify the application that the neighbourhood knows this node.
-    AnnounceJoined,
-    /// Start the lookup of the next bucket with room; end the query if there is none.
-    NextBucket,
-    /// Start the lookup of a random point in a part of the region: in this bucket, seen from the key.
-    ProbeRegion { bucket: u32 },
-    /// Start the lookup of the region of this key.
-    FindRegion(Key),
-    /// Nothing until the next response, failure or reply of the store.
-    Wait,
-    /// End the query.
-    Finish,
-}
-
-impl<A: Address> QueryAction<A> {
-    /// Asks a peer for the contacts nearest to the target of a lookup.
-    pub(crate) fn find_node(contact: Contact<A>, lookup: &Lookup<A>) -> Self {
-        let (target, peer_record) = (lookup.target(), false);
-        Self::Ask(contact, Request::FindNode { target, peer_record })
-    }
-}
-
-/// A response does not fit its request.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct InvalidResponse;
-
-/// When a record is published next.
+/// The one operation of a query on the local store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NextRepublish {
-    /// After the interval, or half of its lifetime.
-    Normal,
-    /// It is signed and was not renewed: after half of the remaining lifetime, but not ever more often.
-    Expiring,
-    /// All nodes refuse it permanently: after a part of the interval.
-    Refused,
-    /// Too few nodes have accepted it, and others may soon.
-    Retry,
+pub(crate) enum LocalOp {
+    NotStarted,
+    Pending,
+    Done,
+}
+
+/// Asks for the whole record under a key, in any version.
+pub(crate) const fn record_query(key: Key, kind: Kind) -> FindValue {
+    FindValue {
+        key,
+        kind,
+        min_seq: 0,
+        after: None,
+        want: Want::Record,
+    }
+}
+
+/// A reply of another kind than expected counts as a failure.
+impl StoreReply {
+    pub(crate) fn into_records(self) -> impl Iterator<Item = Record> {
+        let found = match self {
+            Self::Found { found, .. } => found,
+            _ => Vec::new(),
+        };
+        found.into_iter().filter_map(|found| match found {
+            Found::Record(record) => Some(record),
+            Found::Digest { .. } => None,
+        })
+    }
+
+    pub(crate) fn into_due(self) -> Vec<DueRecord> {
+        match self {
+            Self::Due(due) => due,
+            _ => Vec::new(),
+        }
+    }
+
+    /// The verdicts of a put, followed by [`Verdict::Failed`] without end.
+    pub(crate) fn verdicts(&self) -> impl Iterator<Item = Verdict> {
+        let verdicts = match self {
+            Self::Put(verdicts) => verdicts.as_slice(),
+            _ => &[],
+        };
+        verdicts
+            .iter()
+            .copied()
+            .chain(core::iter::repeat(Verdict::Failed))
+    }
 }

@@ -33,6 +33,16 @@ impl Instant {
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
+
+    /// The time `duration` earlier.
+    pub(crate) fn before(self, duration: Duration) -> Self {
+        Self::ZERO + self.since(Self::ZERO + duration)
+    }
+
+    /// The time `delay` later, and strictly later: a timer never fires at the instant at which it is set.
+    pub(crate) fn after(self, delay: Duration) -> Self {
+        self + delay.max(Duration::from_micros(1))
+    }
 }
 
 impl Add<Duration> for Instant {

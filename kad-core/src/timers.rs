@@ -5,16 +5,15 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use crate::slab::Handle;
 use crate::{Duration, Instant};
 
 /// What a deadline is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// The request in this place of the slab.
-    Request(u32),
-    /// The query in this place of the slab.
-    Query(u32),
-    /// Refresh, replication, expiry.
+    Request(Handle),
+    Query(Handle),
+    /// Bucket refreshes, PINGs, replication and expiry.
     Maintenance,
 }
 
@@ -60,7 +59,7 @@ impl Timers {
         while let Some(&(at, timer)) = self.queue.first()
             && at <= now
         {
-            self.set(timer, now + Duration::from_micros(1));
+            self.set(timer, now.after(Duration::ZERO));
         }
     }
 }
@@ -77,7 +76,7 @@ mod tests {
     fn at_the_end_of_time_nothing_is_due() {
         let mut timers = Timers::default();
         timers.set(Timer::Maintenance, Instant::from_micros(5));
-        timers.set(Timer::Request(1), Instant::MAX);
+        timers.set(Timer::Request(Handle::from_u64(1)), Instant::MAX);
         timers.postpone(Instant::MAX);
         assert_eq!(timers.first(), None);
     }
@@ -86,14 +85,14 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn behaves_like_a_sorted_map(actions in prop::collection::vec((0u8..3, 0u32..12, 0u64..50), 1..80)) {
+        fn behaves_like_a_sorted_map(actions in prop::collection::vec((0u8..3, 0u64..12, 0u64..50), 1..80)) {
             let mut timers = Timers::default();
             let mut model: BTreeMap<Timer, Instant> = BTreeMap::new();
             for (action, slot, at) in actions {
                 let timer = match slot {
                     0 => Timer::Maintenance,
-                    slot if slot % 2 == 0 => Timer::Request(slot / 2),
-                    slot => Timer::Query(slot / 2),
+                    slot if slot % 2 == 0 => Timer::Request(Handle::from_u64(slot / 2)),
+                    slot => Timer::Query(Handle::from_u64(slot / 2)),
                 };
                 let at = Instant::from_micros(at);
                 match action {

@@ -14,40 +14,45 @@ const MAX_LIMITED_RECORDS: usize = 1024;
 
 /// The token buckets of records.
 #[derive(Debug)]
-pub(crate) struct WriteLimits(BTreeMap<Slot, TokenBucket>);
+pub(crate) struct WriteLimits {
+    burst: u64,
+    interval: Duration,
+    buckets: BTreeMap<Slot, TokenBucket>,
+}
 
 impl WriteLimits {
-    pub(crate) const fn new() -> Self {
-        Self(BTreeMap::new())
+    /// Allows `burst` versions of each record, and one more per `interval`. An interval of zero is no limit.
+    pub(crate) const fn new(burst: usize, interval: Duration) -> Self {
+        Self {
+            burst: burst as u64,
+            interval,
+            buckets: BTreeMap::new(),
+        }
     }
 
-    /// The number of versions that may be stored now: one more per `interval`, up to `burst`. Zero for `interval` is no
-    /// limit.
-    pub(crate) fn available(&self, slot: &Slot, now: Instant, burst: usize, interval: Duration) -> usize {
-        let full = TokenBucket::new(burst as u64, 1, interval);
-        let available = self.0.get(slot).unwrap_or(&full).available(now);
+    /// The number of versions that may be stored now.
+    pub(crate) fn available(&self, slot: &Slot, now: Instant) -> usize {
+        let full = TokenBucket::new(self.burst, 1, self.interval);
+        let available = self.buckets.get(slot).unwrap_or(&full).available(now);
         available.try_into().unwrap_or(usize::MAX)
     }
 
-    /// A version was stored. Concurrent writes may exceed the limit; then the record waits for longer, by a second
+    /// Counts a stored version. Concurrent writes may exceed the limit; then the record waits for longer, by a second
     /// burst at most, because another peer may have replayed its whole history to a node that held none of it.
-    pub(crate) fn record(&mut self, slot: Slot, now: Instant, burst: usize, interval: Duration) {
-        if interval == Duration::ZERO {
+    pub(crate) fn record(&mut self, slot: Slot, now: Instant) {
+        if self.interval == Duration::ZERO {
             return;
         }
-        if self.0.len() >= MAX_LIMITED_RECORDS && !self.0.contains_key(&slot) {
-            self.0.retain(|_, bucket| bucket.full_at() > now);
-            if self.0.len() >= MAX_LIMITED_RECORDS {
-                let first = self
-                    .0
-                    .iter()
-                    .min_by_key(|(_, bucket)| bucket.full_at())
-                    .map(|(&slot, _)| slot);
-                first.map(|slot| self.0.remove(&slot));
+        if self.buckets.len() >= MAX_LIMITED_RECORDS && !self.buckets.contains_key(&slot) {
+            self.buckets.retain(|_, bucket| bucket.full_at() > now);
+            if self.buckets.len() >= MAX_LIMITED_RECORDS
+                && let Some((&first, _)) = self.buckets.iter().min_by_key(|(_, bucket)| bucket.full_at())
+            {
+                self.buckets.remove(&first);
             }
         }
-        let full = TokenBucket::new(burst as u64, 1, interval);
-        self.0.entry(slot).or_insert(full).take(now, 1);
+        let full = TokenBucket::new(self.burst, 1, self.interval);
+        self.buckets.entry(slot).or_insert(full).take(now, 1);
     }
 }
 
@@ -74,75 +79,66 @@ mod tests {
     fn a_slot_takes_as_many_versions_as_a_bucket_of_tokens_has() {
         // The oracle counts tokens in thousandths.
         let mut state = 1u64;
-        let (mut write_limits, mut tokens, mut before) = (WriteLimits::new(), 16_000, 0);
+        let (mut write_limits, mut tokens, mut before) = (WriteLimits::new(16, SECOND), 16_000, 0);
         for _ in 0..10_000 {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let now = before + (state >> 33) % 1_800;
             tokens = 16_000.min(tokens + (now - before));
             before = now;
-            let available = write_limits.available(&slot(1), at(now), 16, SECOND);
+            let available = write_limits.available(&slot(1), at(now));
             assert_eq!(available as u64, tokens / 1_000, "after {now} ms");
             if available > 0 {
-                write_limits.record(slot(1), at(now), 16, SECOND);
+                write_limits.record(slot(1), at(now));
                 tokens -= 1_000;
             }
         }
-        assert_eq!(
-            write_limits.available(&slot(2), at(before), 16, SECOND),
-            16,
-            "another slot"
-        );
+        assert_eq!(write_limits.available(&slot(2), at(before)), 16, "another slot");
     }
 
     #[test]
-    fn versions_beyond_the_room_are_waited_for() {
-        let mut write_limits = WriteLimits::new();
-        (0..25).for_each(|_| write_limits.record(slot(1), at(0), 16, SECOND));
-        assert_eq!(write_limits.available(&slot(1), at(9_000), 16, SECOND), 0);
-        assert_eq!(write_limits.available(&slot(1), at(10_000), 16, SECOND), 1);
+    fn versions_beyond_the_burst_delay_later_ones() {
+        let mut write_limits = WriteLimits::new(16, SECOND);
+        (0..25).for_each(|_| write_limits.record(slot(1), at(0)));
+        assert_eq!(write_limits.available(&slot(1), at(9_000)), 0);
+        assert_eq!(write_limits.available(&slot(1), at(10_000)), 1);
     }
 
     #[test]
     fn replaying_a_long_history_makes_its_owner_wait_for_a_burst_and_no_longer() {
-        let mut write_limits = WriteLimits::new();
-        (0..1_000_000).for_each(|_| write_limits.record(slot(1), at(0), 16, SECOND));
-        assert_eq!(write_limits.available(&slot(1), at(16_000), 16, SECOND), 0);
-        assert_eq!(write_limits.available(&slot(1), at(17_000), 16, SECOND), 1);
-        assert_eq!(write_limits.available(&slot(1), at(32_000), 16, SECOND), 16);
+        let mut write_limits = WriteLimits::new(16, SECOND);
+        (0..1_000_000).for_each(|_| write_limits.record(slot(1), at(0)));
+        assert_eq!(write_limits.available(&slot(1), at(16_000)), 0);
+        assert_eq!(write_limits.available(&slot(1), at(17_000)), 1);
+        assert_eq!(write_limits.available(&slot(1), at(32_000)), 16);
         for (n, burst) in [(2, 0), (3, 1), (4, usize::MAX)] {
-            write_limits.record(slot(n), at(0), burst, Duration::MAX);
-            assert_eq!(
-                write_limits.available(&slot(n), at(0), burst, Duration::MAX),
-                burst.saturating_sub(1)
-            );
+            let mut write_limits = WriteLimits::new(burst, Duration::MAX);
+            write_limits.record(slot(n), at(0));
+            assert_eq!(write_limits.available(&slot(n), at(0)), burst.saturating_sub(1));
         }
     }
 
     #[test]
     fn without_a_rate_there_is_no_limit_and_nothing_is_remembered() {
-        let mut write_limits = WriteLimits::new();
-        (0..100).for_each(|_| write_limits.record(slot(1), at(0), 16, Duration::ZERO));
-        assert_eq!(
-            write_limits.available(&slot(1), at(0), 16, Duration::ZERO),
-            usize::MAX
-        );
-        assert!(write_limits.0.is_empty());
+        let mut write_limits = WriteLimits::new(16, Duration::ZERO);
+        (0..100).for_each(|_| write_limits.record(slot(1), at(0)));
+        assert_eq!(write_limits.available(&slot(1), at(0)), usize::MAX);
+        assert!(write_limits.buckets.is_empty());
     }
 
     #[test]
-    fn a_full_list_forgets_what_would_be_forgotten_first() {
-        let mut write_limits = WriteLimits::new();
-        (0..20).for_each(|_| write_limits.record(slot(0), at(0), 16, SECOND));
+    fn a_full_list_drops_the_bucket_that_is_full_first() {
+        let mut write_limits = WriteLimits::new(16, SECOND);
+        (0..20).for_each(|_| write_limits.record(slot(0), at(0)));
         for n in 1..=2 * MAX_LIMITED_RECORDS {
-            write_limits.record(slot(n), at(1), 16, SECOND);
-            assert!(write_limits.0.len() <= MAX_LIMITED_RECORDS);
+            write_limits.record(slot(n), at(1));
+            assert!(write_limits.buckets.len() <= MAX_LIMITED_RECORDS);
         }
         assert_eq!(
-            write_limits.available(&slot(0), at(1), 16, SECOND),
+            write_limits.available(&slot(0), at(1)),
             0,
             "the one that writes most"
         );
-        write_limits.record(slot(1), at(3_600_000), 16, SECOND);
-        assert_eq!(write_limits.0.len(), 1, "what is over takes no room");
+        write_limits.record(slot(1), at(3_600_000));
+        assert_eq!(write_limits.buckets.len(), 1, "full buckets are dropped");
     }
 }

@@ -162,7 +162,9 @@ impl Samples {
     /// The estimate from all samples, if there are any. `k` is the number of results of a lookup.
     pub(crate) fn network_size(&self, k: usize) -> Option<NetworkSize> {
         let mut buffer = [0; MAX_SAMPLES];
-        let sorted = self.sorted(&mut buffer);
+        let sorted = &mut buffer[..self.nodes.len()];
+        sorted.copy_from_slice(&self.nodes);
+        sorted.sort_unstable();
         let nodes = median(sorted);
         let rank = trimmed(sorted.len());
         let (&first, &last) = (sorted.get(rank)?, sorted.iter().rev().nth(rank)?);
@@ -174,13 +176,6 @@ impl Samples {
             high: last.max(scaled((1 << 16) + margin, 1 << 16)),
             samples: sorted.len() as u32,
         })
-    }
-
-    fn sorted<'r>(&self, buffer: &'r mut [u64; MAX_SAMPLES]) -> &'r [u64] {
-        let taken = &mut buffer[..self.nodes.len()];
-        taken.copy_from_slice(&self.nodes);
-        taken.sort_unstable();
-        taken
     }
 }
 

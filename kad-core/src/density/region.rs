@@ -18,6 +18,7 @@
 //! region takes several times the nodes that the network has there.
 
 use crate::lookup::Lookup;
+use crate::rng::Rng;
 use crate::{Address, Distance, Key, NetworkSize, NodeId};
 
 /// Parts of a region that are looked up. One to three of its twenty nodes lie in the rest, and most of them are found
@@ -28,8 +29,12 @@ const MAX_PARTS: u32 = 4;
 /// some for nodes of the cluster that are found there.
 const MAX_HOLDERS_PER_TWO_RESULTS: usize = 5;
 
-/// Up to this number, nodes are never a cluster: see [`Region::is_cluster`].
+/// Up to this number, nodes are never a cluster by the test of [`Region::is_cluster`].
 const CLUSTER_THRESHOLD: usize = 6;
+
+/// Random keys that are tried to find one in the first part, which may reach beyond the region. At least half of them
+/// are in it.
+const TARGET_ATTEMPTS: usize = 16;
 
 /// The region of a key, and how many parts of it were looked up.
 #[derive(Debug, Clone, Copy)]
@@ -103,13 +108,25 @@ impl Region {
         self.parts == 1
     }
 
-    /// The bucket, seen from the key, of which to look up a random point next; `None` after the last one.
-    pub(crate) fn next_part(&mut self) -> Option<u32> {
-        if self.parts == MAX_PARTS {
-            return None;
+    /// Continues with the next part; false after the last one.
+    pub(crate) fn next_part(&mut self) -> bool {
+        let has_next = self.parts < MAX_PARTS;
+        self.parts += u32::from(has_next);
+        has_next
+    }
+
+    /// A random key in the current part.
+    pub(crate) fn random_target(&self, rng: &mut Rng) -> Key {
+        let radius = self.radius();
+        let bucket = radius.leading_zeros() + self.parts - 1;
+        let mut distance = Distance::ZERO;
+        for _ in 0..TARGET_ATTEMPTS {
+            distance = rng.distance_in_bucket(bucket);
+            if distance <= radius {
+                break;
+            }
         }
-        self.parts += 1;
-        Some(self.radius().leading_zeros() + self.parts - 1)
+        self.key.at(distance)
     }
 
     /// Whether a node holds the record besides the k nearest: it is in the region and not within the cluster.
@@ -126,13 +143,9 @@ impl Region {
         self.k.saturating_mul(MAX_HOLDERS_PER_TWO_RESULTS) / 2
     }
 
-    pub(crate) fn radius(&self) -> Distance {
+    fn radius(&self) -> Distance {
         self.network_size
             .map_or(Distance::ZERO, |network_size| network_size.radius(self.k as u64))
-    }
-
-    pub(crate) const fn key(&self) -> Key {
-        self.key
     }
 }
 

@@ -1,32 +1,25 @@
-//! Which records a node refuses before its store is asked.
+//! Which requests and records a node refuses, and the way of a STORE or OFFER to the store.
 //!
-//! A peer can send any valid record to any node. This node refuses a record if
+//! [`Kademlia::rejection`] refuses a request as a whole. After that, each record gets a [`Verdict`] from the first of
+//! these that refuses it:
 //!
-//! - it stores nothing for others ([`Config::stores`](crate::Config::stores));
-//! - it is **not near** the key. Otherwise a peer could fill the disks of all nodes with records of one part of the key
-//!   space, which no lookup would find;
-//! - the record has **too many new versions** (`write_limits.rs`).
-//!
-//! # Not near
-//!
-//! Lookups of writers differ a little, and a record may be for a node that becomes a holder because another one left.
-//! So a node refuses a record only if eight times k nodes are expected to be nearer, in the smallest network that is
-//! likely, and if it also knows k live contacts that are nearer. By the first rule no network of fewer than 8 k nodes
-//! refuses anything, and neither does a node that has not measured the network; an estimate from this node's
-//! neighbourhood does not count, because Sybil nodes could distort it. By the second rule a network that has shrunk
-//! since it was measured keeps its holders.
-//!
-//! Writers that defend a key against Sybil nodes store at nodes up to the distance at which *they* expect k nodes
-//! (`density/region.rs`). Such a record is refused only if the smallest likely network of this node is eight times the
-//! likely one of the writer.
-//!
-//! A node that is not near any more and holds an older version does not get the newer one. No lookup of the record asks
-//! this node.
+//! 1. verification and the policy of the driver (`kad-node/src/storage/policy.rs`), before the core sees the record;
+//! 2. [`Kademlia::admit`]: this node stores nothing for others, is not near the key, or has stored too many versions of
+//!    the record lately (`write_limits.rs`);
+//! 3. the rules for versions and quotas in `kad-store`.
 
+use alloc::vec;
 use alloc::vec::Vec;
 
 use super::Kademlia;
-use crate::{Address, Instant, Key, Kind, NetworkSize, NodeId, Now, Slot, StoreEntry, Verdict};
+use super::store::{Deferred, PendingStore, Purpose};
+use crate::query::Task;
+use crate::replication::{IncomingOffer, OfferedValue};
+use crate::summary::MAX_COMPARED;
+use crate::{
+    Address, Contact, Fingerprint, Key, Kind, MAX_OFFER_HOLDERS, MAX_RECORDS, NetworkSize, Offered, Record,
+    Rejection, ReplyId, Request, Response, Segment, Slot, Source, StoreEntry, StoreReply, Verdict, has_share,
+};
 
 /// A node is not near a key if 8 times k nodes are expected to be nearer.
 const NOT_NEAR_FACTOR: u64 = 8;
@@ -36,70 +29,115 @@ const NOT_NEAR_MIN_RANK: u64 = 64;
 
 /// New versions of one signed record that peers may store here in a burst: enough for a few concurrent writers with
 /// retries.
-const REWRITE_BURST: usize = 16;
+pub(super) const REWRITE_BURST: usize = 16;
+
+/// OFFERs that are carried out at a time. Each may have half a MiB of values in memory.
+const MAX_OFFERS: usize = 64;
+
+/// OFFERs of one peer that are carried out at a time. A publisher sends one for each region.
+const MAX_OFFERS_PER_PEER: usize = 8;
 
 impl<A: Address> Kademlia<A> {
-    /// Why each entry is refused before the store is asked, and the slots of the other ones in their order.
-    pub(super) fn check_admission(
+    /// Why a request is refused as a whole, if it is.
+    pub(super) fn rejection(&self, request: &Request, authenticated: bool) -> Option<Rejection> {
+        let malformed_unless = |is_valid: bool| (!is_valid).then_some(Rejection::Malformed);
+        match request {
+            _ if !authenticated && !request.is_lookup() => Some(Rejection::Unsupported),
+            // Also a PING, as a PONG is a sign of server mode. The peer removes this node from its table.
+            _ if self.client_mode => Some(Rejection::ClientMode),
+            Request::Ping | Request::FindNode { .. } => None,
+            _ if self.is_store_busy() => Some(Rejection::Busy),
+            Request::FindValue(_) => None,
+            Request::Store { entries } if entries.is_empty() && !self.config.stores => {
+                Some(Rejection::StoresNothing)
+            }
+            Request::Store { entries } => malformed_unless(entries.len() <= MAX_RECORDS),
+            Request::Offer { entries } => malformed_unless((1..=MAX_RECORDS).contains(&entries.len())),
+            Request::Compare { .. } | Request::Fetch { .. } if !self.config.stores => {
+                Some(Rejection::StoresNothing)
+            }
+            Request::Compare { parts } => malformed_unless(is_valid_comparison(parts)),
+            Request::Fetch { marks, .. } => malformed_unless((1..=MAX_RECORDS).contains(&marks.len())),
+        }
+    }
+
+    pub(super) fn is_store_busy(&self) -> bool {
+        self.store_ops.len() >= self.config.tuning.max_pending_requests
+    }
+
+    pub(super) fn on_store_request(
         &mut self,
-        now: Now,
-        entries: &[StoreEntry],
-    ) -> (Vec<Option<Verdict>>, Vec<Slot>) {
-        let least = self.least_network_size();
-        let mut admitted: Vec<Slot> = Vec::with_capacity(entries.len());
-        let mut verdicts = Vec::with_capacity(entries.len());
-        for entry in entries {
-            let verdict = match &entry.record {
-                Err(error) => Some(Verdict::Refused(*error)),
-                Ok(_) if !self.config.stores => Some(Verdict::StoresNothing),
-                Ok(record) if self.is_nowhere_near(record.key(), least) => Some(Verdict::NotNear),
-                Ok(record) => {
-                    let slot = record.slot();
-                    // All records of one message are stored together.
-                    let before = admitted.iter().filter(|other| **other == slot).count();
-                    if self.room_for(&slot, now.monotonic) <= before {
-                        Some(Verdict::RateLimited)
-                    } else {
-                        admitted.push(slot);
-                        None
-                    }
+        from: &Contact<A>,
+        reply_to: ReplyId,
+        entries: Vec<StoreEntry>,
+    ) {
+        let size = self.density().lower_bound();
+        let first = entries.iter().find_map(|entry| entry.record.as_ref().ok());
+        let mut pending = PendingStore {
+            verdicts: vec![Verdict::Failed; entries.len()],
+            admitted: Vec::new(),
+            target: first.map(Record::key),
+        };
+        let mut writes = Vec::with_capacity(entries.len());
+        for (index, entry) in entries.into_iter().enumerate() {
+            match self.admit(&entry, &pending.admitted, size) {
+                Ok(slot) => {
+                    pending.admitted.push((index, slot));
+                    writes.push(entry);
                 }
-            };
-            verdicts.push(verdict);
+                Err(verdict) => pending.verdicts[index] = verdict,
+            }
         }
-        (verdicts, admitted)
+        if writes.is_empty() {
+            let response = self.store_response(from, pending.verdicts, pending.target);
+            return self.respond(reply_to, response);
+        }
+        let purpose = Purpose::Serve(from.clone(), reply_to, Deferred::Store(pending));
+        let due = self.next_stray_check();
+        self.put_others(purpose, writes, due, Some(from));
     }
 
-    /// Why an offered value is refused before the store is asked.
-    pub(super) fn refuse_offer(&mut self, key: Key) -> Option<Verdict> {
-        let least = self.least_network_size();
-        match self.config.stores {
-            false => Some(Verdict::StoresNothing),
-            true => self.is_nowhere_near(key, least).then_some(Verdict::NotNear),
+    /// Decides whether an entry of a STORE goes to the store. The entries that were `admitted` before it count towards
+    /// the rate limit, as they are stored together.
+    fn admit(
+        &mut self,
+        entry: &StoreEntry,
+        admitted: &[(usize, Slot)],
+        size: Option<NetworkSize>,
+    ) -> Result<Slot, Verdict> {
+        let record = entry.record.as_ref().map_err(|&error| Verdict::Refused(error))?;
+        self.admit_key(record.key(), size)?;
+        let slot = record.slot();
+        let versions = admitted.iter().filter(|(_, other)| *other == slot).count();
+        match versions < self.write_limits.available(&slot, self.now.monotonic) {
+            true => Ok(slot),
+            false => Err(Verdict::RateLimited),
         }
     }
 
-    /// The fewest nodes that the network is likely to have; `None` before it was measured.
-    fn least_network_size(&self) -> Option<NetworkSize> {
-        let measured = self
-            .network_size()
-            .filter(|network_size| network_size.samples > 0);
-        measured.map(|network_size| NetworkSize {
-            nodes: network_size.low,
-            ..network_size
-        })
+    fn admit_key(&mut self, key: Key, size: Option<NetworkSize>) -> Result<(), Verdict> {
+        if !self.config.stores {
+            Err(Verdict::StoresNothing)
+        } else if size.is_some_and(|size| self.is_far_from(key, size)) {
+            Err(Verdict::NotNear)
+        } else {
+            Ok(())
+        }
     }
 
-    /// This node's id, if this node stores for others.
-    pub(super) fn holder(&self) -> Option<NodeId> {
-        (self.config.stores && !self.client_mode).then(|| self.local_id())
-    }
-
-    fn is_nowhere_near(&mut self, key: Key, least: Option<NetworkSize>) -> bool {
-        let own = self.local_id().distance(key);
-        let k = self.config.k;
-        let far = NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK);
-        if least.is_none_or(|network_size| network_size.rank(own) <= far) {
+    /// Whether this node is too far from a key to store its records. Without this rule, a peer could fill the disks of
+    /// all nodes with records of one part of the key space, which no lookup would find. A node that is too far and
+    /// holds an older version does not get the newer one, but no lookup of the record asks it.
+    ///
+    /// Lookups of writers differ a little, and a record may be for a node that replaces a holder. So both must hold:
+    ///
+    /// - In the smallest likely network (`size`), 8 k nodes are expected to be nearer. So a network of fewer nodes
+    ///   refuses nothing, and neither does a node without samples of the size. A writer that defends a key against
+    ///   Sybil nodes (`density/region.rs`) is refused only if its own estimate is an eighth of `size`.
+    /// - This node knows k live contacts that are nearer. So a network that has shrunk keeps its holders.
+    fn is_far_from(&mut self, key: Key, size: NetworkSize) -> bool {
+        let (own, k) = (self.local_id().distance(key), self.config.k);
+        if size.rank(own) <= NOT_NEAR_FACTOR.saturating_mul(k as u64).max(NOT_NEAR_MIN_RANK) {
             return false;
         }
         let nearest = self.table.closest(key, k.saturating_mul(2), &mut self.scratch);
@@ -107,31 +145,88 @@ impl<A: Address> Kademlia<A> {
         nearer.filter(|entry| entry.failures == 0).take(k).count() == k
     }
 
-    fn room_for(&self, slot: &Slot, now: Instant) -> usize {
-        let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
-        self.write_limits.available(slot, now, burst, every)
-    }
-
-    /// Counts the new versions that the store has accepted, in the order of the slots. Immutable values have one
-    /// version, and any number of peers may extend their lifetime.
-    pub(super) fn note_versions(&mut self, now: Now, slots: &[Slot], judged: &[Verdict]) {
-        let (burst, every) = (REWRITE_BURST, self.config.tuning.rewrite_every);
-        for (slot, verdict) in slots.iter().zip(judged) {
-            if *verdict == Verdict::Stored && slot.kind != Kind::Immutable {
-                self.write_limits.record(*slot, now.monotonic, burst, every);
+    /// The store has decided about the admitted entries of a STORE.
+    pub(super) fn on_stored(
+        &mut self,
+        from: &Contact<A>,
+        mut pending: PendingStore,
+        reply: &StoreReply,
+    ) -> Response<A> {
+        for ((index, slot), verdict) in pending.admitted.into_iter().zip(reply.verdicts()) {
+            pending.verdicts[index] = verdict;
+            // Immutable values have one version, and any number of peers may extend their lifetime.
+            if verdict == Verdict::Stored && slot.kind != Kind::Immutable {
+                self.write_limits.record(slot, self.now.monotonic);
             }
         }
+        self.store_response(from, pending.verdicts, pending.target)
     }
 
-    /// Counts the results of one STORE.
-    pub(super) fn count_verdicts(&mut self, verdicts: &[Verdict]) {
-        for verdict in verdicts {
+    /// Starts the query that stores the offered values (`replication/offer.rs`).
+    pub(super) fn on_offer(&mut self, from: Contact<A>, reply_to: ReplyId, entries: Vec<Offered>) {
+        if !self.may_start_offer(&from) {
+            // After a rejection, the publisher would choose a node that is not one of the nearest.
+            let target = entries.first().map(|offered| offered.key);
+            let response = self.store_response(&from, vec![Verdict::Wanted; entries.len()], target);
+            return self.respond(reply_to, response);
+        }
+        let size = self.density().lower_bound();
+        let mut values = Vec::with_capacity(entries.len());
+        for Offered { key, expiry, holders } in entries {
+            let refusal = self.admit_key(key, size).err();
+            let holders = holders.into_iter().take(MAX_OFFER_HOLDERS);
+            let holders = holders.filter_map(|id| self.table.get(id).filter(|entry| entry.failures == 0));
+            let holders = holders.map(|entry| entry.contact.clone()).collect();
+            values.push(OfferedValue::new(key, expiry, holders, refusal));
+        }
+        let task = IncomingOffer {
+            from,
+            reply_to,
+            values,
+        };
+        self.start(None, Task::IncomingOffer(task), None);
+    }
+
+    fn may_start_offer(&self, from: &Contact<A>) -> bool {
+        let senders = || {
+            self.queries.values().filter_map(|query| match &query.task {
+                Task::IncomingOffer(task) => Some(&task.from),
+                _ => None,
+            })
+        };
+        senders().filter(|sender| sender.id == from.id).count() < MAX_OFFERS_PER_PEER
+            && has_share(senders().map(Source::of), Source::of(from), MAX_OFFERS)
+    }
+
+    /// Answers an OFFER with the verdicts known by now.
+    pub(super) fn answer_offer(&mut self, task: &IncomingOffer<A>) {
+        let target = task.values.first().map(|value| value.key);
+        let response = self.store_response(&task.from, task.verdicts(), target);
+        self.respond(task.reply_to, response);
+    }
+
+    /// Counts the verdicts on a STORE or OFFER, and returns its response with the contacts nearest to `target`.
+    pub(super) fn store_response(
+        &mut self,
+        from: &Contact<A>,
+        verdicts: Vec<Verdict>,
+        target: Option<Key>,
+    ) -> Response<A> {
+        for &verdict in &verdicts {
             if verdict.is_acknowledgement() {
                 self.stats.records_stored += 1;
-            } else if *verdict != Verdict::Wanted {
+            } else if verdict != Verdict::Wanted {
                 self.stats.records_refused += 1;
-                self.stats.refused.count(*verdict);
+                self.stats.refused.count(verdict);
             }
         }
+        let closer = target.map_or_else(Vec::new, |target| self.closer(target, from));
+        Response::Stored { verdicts, closer }
     }
+}
+
+/// Whether the parts of a COMPARE are few enough, in ascending order, and disjoint.
+fn is_valid_comparison(parts: &[(Segment, Fingerprint)]) -> bool {
+    (1..=MAX_COMPARED).contains(&parts.len())
+        && parts.is_sorted_by(|(a, _), (b, _)| (a.replicas, a.prefix.last()) < (b.replicas, b.prefix.first()))
 }

@@ -13,15 +13,14 @@ use core::num::NonZeroU64;
 
 use super::Kademlia;
 use crate::lookup::Namers;
-use crate::peers::Liveness;
-use crate::{Address, AddressGroups, Contact, Now};
+use crate::{Address, AddressGroups, Contact};
 
 /// Contacts of one host that are dialled at a time for one naming peer: people run a few nodes on one machine.
 const MAX_DIALS_PER_HOST: usize = 4;
 /// Contacts of one address group (IPv4 /24, IPv6 /48) that are dialled at a time.
 const MAX_DIALS_PER_SUBNET: usize = 16;
-/// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which it is not dialled for one
-/// naming peer.
+/// Failed contacts of one host, within [`Tuning::failed_peer_timeout`](crate::Tuning::failed_peer_timeout), after which
+/// it is not dialled for one naming peer.
 const MAX_FAILURES_PER_HOST: usize = 5;
 /// The same for one address group.
 const MAX_FAILURES_PER_SUBNET: usize = 20;
@@ -44,43 +43,37 @@ pub(super) enum Dial {
 impl<A: Address> Kademlia<A> {
     /// Whether a contact may be dialled: it has proven its address, or one of the peers that named it has not reached a
     /// limit.
-    pub(super) fn may_dial(&self, now: Now, contact: &Contact<A>, namers: Namers) -> Dial {
-        if self.has_proven(contact) {
+    pub(super) fn may_dial(&self, contact: &Contact<A>, namers: Namers) -> Dial {
+        if self.is_in_table(contact) {
             return Dial::Now;
         }
         let hosts = contact.address.all_groups();
         let for_namer = |namer| {
             let hosts = hosts.iter().flatten();
-            hosts.map(|groups| self.may_dial_host(now, groups, namer)).max()
+            hosts.map(|groups| self.may_dial_host(groups, namer)).max()
         };
         namers.each().map(for_namer).min().flatten().unwrap_or(Dial::Now)
     }
 
     /// The same for one host and one naming peer; `None` is this node itself.
-    fn may_dial_host(&self, now: Now, groups: &AddressGroups, namer: Option<NonZeroU64>) -> Dial {
+    fn may_dial_host(&self, groups: &AddressGroups, namer: Option<NonZeroU64>) -> Dial {
         let is_at = |address: &A, group: Group| {
             let mut others = address.all_groups().into_iter().flatten();
             others.any(|other| group(&other) == group(groups))
         };
         let is_named = |namers: Namers| namer.map_or(namers.is_empty(), |namer| namers.includes(namer));
-        let dials = |group, of_all: bool| {
-            let requests = self.requests.iter().map(|(_, request)| request);
-            let unproven = requests.filter(|request| {
-                let contact = &request.contact;
-                (of_all || is_named(request.namers))
-                    && is_at(&contact.address, group)
-                    && !self.has_proven(contact)
-            });
-            unproven.count()
-        };
         let failures = |group| {
-            let is_named = |namers: Namers| namer.is_some_and(|namer| namers.includes(namer));
-            let down = self.liveness.iter(now.monotonic);
-            let has_failed = |&(address, liveness): &(&A, &Liveness)| match liveness {
-                Liveness::Down { named_by } => is_named(*named_by) && is_at(address, group),
-                Liveness::Suspect => false,
-            };
-            down.filter(has_failed).count()
+            let down = self.liveness.down(self.now.monotonic);
+            down.filter(|&(address, namers)| namer.is_some() && is_named(namers) && is_at(address, group))
+                .count()
+        };
+        let dials = |group, of_any_namer: bool| {
+            let dials = self.requests.values().filter(|request| {
+                (of_any_namer || is_named(request.namers))
+                    && is_at(&request.contact.address, group)
+                    && !self.is_in_table(&request.contact)
+            });
+            dials.count()
         };
         if failures(HOST) >= MAX_FAILURES_PER_HOST || failures(SUBNET) >= MAX_FAILURES_PER_SUBNET {
             Dial::Never
@@ -89,13 +82,6 @@ impl<A: Address> Kademlia<A> {
         } else {
             Dial::Now
         }
-    }
-
-    /// Whether a contact is in the table at this address.
-    pub(super) fn has_proven(&self, contact: &Contact<A>) -> bool {
-        self.table
-            .get(contact.id)
-            .is_some_and(|entry| entry.contact.address == contact.address)
     }
 }
 
@@ -109,8 +95,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        Command, Config, Duration, Event, Finished, Input, Instant, Key, NodeId, Outbox, Output, QueryId,
-        Request, RequestId, Response,
+        Command, Config, Duration, Event, Finished, Input, Instant, Key, NodeId, Now, Outbox, Output,
+        QueryId, Request, RequestId, Response,
     };
 
     const VICTIM: [u8; 4] = [198, 18, 0, 1];

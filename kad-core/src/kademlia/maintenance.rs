@@ -1,162 +1,176 @@
-//! Upkeep: refreshing buckets, PINGing idle contacts, republishing and removing records.
+//! Periodic work for the routing table: refreshing buckets and pinging idle contacts. Also the switch of modes.
 
 use alloc::vec::Vec;
 
-use super::{Kademlia, Pending};
-use crate::maintenance::PINGS_PER_ROUND;
+use super::Kademlia;
+use super::lookups::MAINTENANCE_PARALLELISM;
+use crate::clocks::Change;
+use crate::lookup::Lookup;
+use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
+use crate::query::{FindNode, Task};
 use crate::table::Entry;
 use crate::timers::Timer;
-use crate::{
-    Address, Due, Instant, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, NodeId, Now, Outbox, Prefix, StoreOp,
-    StoreReply,
-};
+use crate::{Address, Contact, Duration, Event, NodeId};
 
-/// Expired records removed at once; if there are more, the next batch follows at once.
-const EXPIRE_BATCH: usize = 256;
-
-/// Due records read at once.
-const DUE_BATCH: usize = MAX_RECORDS;
+/// A node of a small network pings contacts that were idle for this time when a client asks for contacts.
+const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
 
 impl<A: Address> Kademlia<A> {
-    pub(super) fn on_maintenance_timer(&mut self, now: Now, out: &mut Outbox<A>) {
-        let at = now.monotonic;
-        if self.maintenance.next_expire <= at {
-            self.maintenance.plan_expire(&self.config, &mut self.rng, at);
-            self.fail_lost_operations(now, out);
-            self.expire(now, out);
+    pub(super) fn set_maintenance_timer(&mut self) {
+        let next = self.maintenance.next().min(self.replication.next());
+        self.timers.set(Timer::Maintenance, next);
+    }
+
+    pub(super) fn on_maintenance_timer(&mut self) {
+        let now = self.now.monotonic;
+        if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
+            self.fail_lost_operations();
+            self.expire();
             // Not with every PONG: most of the first few may be wrong.
-            self.check_clock(now, out);
+            self.check_clock();
         }
-        if self.maintenance.next_scan() <= at {
-            self.maintenance.plan_due(&self.config, &mut self.rng, at);
-            self.maintenance.more_due = true;
-            self.scan_due(now, out);
+        if self.replication.poll_scan(&self.config, &mut self.rng, now) {
+            self.continue_scan(true);
         }
-        if self.maintenance.next_repair <= at {
-            self.maintenance.plan_repair(&self.config, &mut self.rng, at);
-            self.repair(now, out);
+        if self.replication.poll_repair(&self.config, &mut self.rng, now) {
+            self.repair();
         }
-        if self.maintenance.next_refresh <= at {
-            let (table, edge) = (&self.table, self.edge());
-            let has_room = |bucket| table.has_room(bucket);
-            self.maintenance
-                .plan_refresh(&self.config, &mut self.rng, at, edge, has_room);
-            if self.samples.needs_sample(at, self.config.refresh) {
-                // Lookups of the far half always count. In a busy node no bucket is due for a refresh.
-                self.maintenance.want(0);
+        if self
+            .maintenance
+            .poll_refresh(&self.config, &mut self.rng, now, &self.table)
+        {
+            if self.samples.needs_sample(now, self.config.refresh) {
+                // Lookups of the far half are always samples. In a busy node no bucket is due for a refresh.
+                self.maintenance.stale_buckets.insert(0);
             }
-            self.retry_pings(now, PINGS_PER_ROUND, out);
-            self.refresh_next(now, out);
+            self.retry_pings(PINGS_PER_ROUND);
+            self.refresh_next();
         }
-        if self.maintenance.silence.next() <= at {
-            self.ping_idle(now, out);
+        if self.maintenance.pings.next() <= now {
+            self.ping_idle();
         }
-        self.timers.set(Timer::Maintenance, self.maintenance.next());
+        self.set_maintenance_timer();
     }
 
-    /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
-    fn expire(&mut self, now: Now, out: &mut Outbox<A>) {
-        let Some(now) = self.clocks.earliest(now, self.table.len()) else {
-            return;
-        };
-        let limit = EXPIRE_BATCH;
-        self.ask_store(Pending::Expire, StoreOp::Expire { now, limit }, out);
-    }
-
-    pub(super) fn on_expired(&mut self, now: Now, reply: &StoreReply, out: &mut Outbox<A>) {
-        if matches!(reply, StoreReply::Expired { more: true }) {
-            self.expire(now, out);
-        }
-    }
-
-    /// Asks the store for due records, if there are contacts and fewer replications than allowed.
-    pub(super) fn scan_due(&mut self, now: Now, out: &mut Outbox<A>) {
-        let room = MAX_REPUBLISHED_REGIONS.saturating_sub(self.maintenance.replicating);
-        if room == 0 || self.maintenance.scanning || !self.maintenance.more_due || self.table.is_empty() {
+    pub(super) fn set_mode(&mut self, client_mode: bool) {
+        let was_holder = self.holder_id().is_some();
+        let was_client = core::mem::replace(&mut self.client_mode, client_mode);
+        if was_client == client_mode || self.table.is_empty() {
             return;
         }
-        self.maintenance.scanning = true;
-        // Records that are being published are still due until the store has noted their next time.
-        let limit = DUE_BATCH.max(room + self.maintenance.replicating);
-        let op = StoreOp::Due(Due {
-            within: Prefix::ALL,
-            after: None,
-            own: false,
-            by: now.unix,
-            or_from: self.config.latest_due(now.unix),
-            limit,
-        });
-        self.ask_store(Pending::Due, op, out);
-    }
-
-    pub(super) fn on_due(&mut self, now: Now, reply: StoreReply, out: &mut Outbox<A>) {
-        self.maintenance.scanning = false;
-        let due = match reply {
-            StoreReply::Due(due) => due,
-            _ => Vec::new(),
-        };
-        self.maintenance.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
-        let (own, others): (Vec<_>, Vec<_>) = due.into_iter().partition(|due| due.own);
-        for due in own {
-            self.republish(now, due.record, out);
+        if !client_mode {
+            // A lookup of this node's id announces it to its neighbourhood. Another one follows some seconds later,
+            // because a request that was sent in client mode may arrive last.
+            let lookup = self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new());
+            self.start_refresh(lookup);
+            let now = self.now.monotonic;
+            self.maintenance.restart(&self.config, &mut self.rng, now);
+            self.replication.repair_soon(&self.config, &mut self.rng, now);
+            self.set_maintenance_timer();
+        } else if was_holder && !self.is_handing_off() {
+            // The requests notify the new holders that this node is a client now.
+            let task = self.planner().handoff();
+            self.start(None, Task::AntiEntropy(task), None);
         }
-        self.check_stray_records(now, others.into_iter().map(|due| due.record).collect(), out);
     }
 
-    /// PINGs contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
+    /// Refreshes the next stale bucket by a lookup of a random key. A lookup of this node's id refreshes all sparse
+    /// buckets at once, unless that is the whole table: then a random key does so as well, and is a sample of the
+    /// network size.
+    fn refresh_next(&mut self) {
+        if !self.maintenance.is_refreshing
+            && let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
+            && let Some(bucket) = self.maintenance.stale_buckets.pop_first()
+        {
+            self.stats.refreshes += 1;
+            let lookup = match sparse > 0 && bucket >= sparse {
+                true => self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new()),
+                false => self.bucket_lookup(bucket),
+            };
+            self.start_refresh(lookup);
+        }
+    }
+
+    fn start_refresh(&mut self, lookup: Lookup<A>) {
+        self.maintenance.is_refreshing = true;
+        self.start(None, Task::FindNode(FindNode::default()), Some(lookup));
+    }
+
+    /// A refresh has ended; `lookup` is `None` if it timed out.
+    pub(super) fn on_refreshed(&mut self, lookup: Option<&Lookup<A>>) {
+        if let Some(lookup) = lookup {
+            self.take_sample(lookup);
+        }
+        self.maintenance.is_refreshing = false;
+        self.refresh_next();
+    }
+
+    /// Pings contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
     /// the others.
-    fn ping_idle(&mut self, now: Now, out: &mut Outbox<A>) {
-        let probes = self.requests.iter().filter(|(_, request)| request.is_probe());
-        let probes = probes.filter(|(_, probe)| self.has_proven(&probe.contact));
-        let probed: Vec<NodeId> = probes.map(|(_, probe)| probe.contact.id).collect();
-        let silence = &mut self.maintenance.silence;
-        let since = silence.pinged_before();
+    fn ping_idle(&mut self) {
         // A contact that is being probed answers or leaves the table soon.
-        let unasked = |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
-        let unasked = || self.table.contacts().filter(unasked);
-        let mut heard: Vec<_> = unasked().map(|entry| entry.last_seen).collect();
-        heard.sort_unstable();
-        let count = silence.plan(self.config.refresh, now.monotonic, self.table.len(), &heard);
-        let Some(&last) = heard[..count].last() else {
-            return;
-        };
-        // Some contacts with the same last response may have to wait.
-        let older = unasked().filter(|entry| entry.last_seen < last);
-        let others = unasked().filter(|entry| entry.last_seen == last);
-        let silent = older.chain(others).take(count);
-        let silent: Vec<_> = silent.map(|entry| entry.contact.clone()).collect();
-        for contact in silent {
-            self.probe(now, contact, out);
+        let probed = self.requests.probed().filter(|contact| self.is_in_table(contact));
+        let probed: Vec<NodeId> = probed.map(|contact| contact.id).collect();
+        let pings = &mut self.maintenance.pings;
+        let since = pings.pinged_before();
+        let is_candidate =
+            |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
+        let candidates = || self.table.contacts().filter(is_candidate);
+        let mut last_seen: Vec<_> = candidates().map(|entry| entry.last_seen).collect();
+        last_seen.sort_unstable();
+        let (now, contacts) = (self.now.monotonic, self.table.len());
+        let count = pings.plan(self.config.refresh, now, contacts, &last_seen);
+        if let Some(&last) = last_seen[..count].last() {
+            // Some contacts with the same last response may have to wait.
+            let older = candidates().filter(|entry| entry.last_seen < last);
+            let equal = candidates().filter(|entry| entry.last_seen == last);
+            self.probe_all(contacts_of(older.chain(equal).take(count)));
         }
     }
 
-    /// PINGs some contacts again that have neither answered nor failed, those that were idle for longest first: this
-    /// node could not send, or they refused.
-    pub(super) fn retry_pings(&mut self, now: Now, count: usize, out: &mut Outbox<A>) {
-        let stale_before = self.stale_before(now);
-        let silent = |entry: &Entry<'_, A>| entry.last_seen < stale_before && !self.is_probed(entry.contact);
-        let mut contacts: Vec<Entry<'_, A>> = self.table.contacts().filter(silent).collect();
-        contacts.sort_unstable_by_key(|entry| entry.last_seen);
-        contacts.truncate(count);
-        let contacts: Vec<_> = contacts.into_iter().map(|entry| entry.contact.clone()).collect();
+    /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor failed: this node could
+    /// not send it, or they refused it.
+    pub(super) fn retry_pings(&mut self, count: usize) {
+        let stale_before = self.stale_before();
+        let is_stale =
+            |entry: &Entry<'_, A>| entry.last_seen < stale_before && !self.requests.is_probed(entry.contact);
+        let mut stale: Vec<_> = self.table.contacts().filter(is_stale).collect();
+        stale.sort_unstable_by_key(|entry| entry.last_seen);
+        self.probe_all(contacts_of(stale.into_iter().take(count)));
+    }
+
+    /// Pings idle contacts when a client asks a node with at most k of them. Every response names all of them, so a
+    /// dead one would delay each client until the refresh interval is over.
+    pub(super) fn verify_small_table(&mut self) {
+        if self.table.len() <= self.config.k && !self.client_mode {
+            let is_idle = |entry: &Entry<'_, A>| {
+                entry.failures == 0 && self.now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
+            };
+            self.probe_all(contacts_of(self.table.contacts().filter(is_idle)));
+        }
+    }
+
+    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn their clocks if too
+    /// few are known.
+    fn check_clock(&mut self) {
+        let count = self.clocks.take_pings();
+        let is_unread =
+            |entry: &Entry<'_, A>| entry.failures == 0 && !self.clocks.has_reading(entry.contact.id);
+        self.probe_all(contacts_of(self.table.contacts().filter(is_unread).take(count)));
+        match self.clocks.check(self.clocks.offset(self.now, self.table.len())) {
+            Some(Change::Off(offset)) => self.emit(Event::ClockOff { offset }),
+            Some(Change::Right) => self.emit(Event::ClockRight),
+            None => {}
+        }
+    }
+
+    fn probe_all(&mut self, contacts: Vec<Contact<A>>) {
         for contact in contacts {
-            self.probe(now, contact, out);
+            self.probe(contact);
         }
     }
+}
 
-    /// A refresh interval ago. Contacts that last answered before may be dead.
-    pub(super) fn stale_before(&self, now: Now) -> Instant {
-        Instant::ZERO + now.monotonic.since(Instant::ZERO + self.config.refresh)
-    }
-
-    /// Starts the refresh of the next bucket that waits for one.
-    pub(super) fn refresh_next(&mut self, now: Now, out: &mut Outbox<A>) {
-        if self.maintenance.refreshing || self.table.is_empty() {
-            return;
-        }
-        if let Some(bucket) = self.maintenance.take_waiting() {
-            self.maintenance.refreshing = true;
-            self.refresh(now, bucket, out);
-        }
-    }
+fn contacts_of<'a, A: Address + 'a>(entries: impl Iterator<Item = Entry<'a, A>>) -> Vec<Contact<A>> {
+    entries.map(|entry| entry.contact.clone()).collect()
 }

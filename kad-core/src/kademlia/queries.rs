@@ -1,85 +1,49 @@
-//! Queries: from a command to its outcome.
+//! Queries, from a command to its event.
+//!
+//! A query ends in [`Kademlia::finish`] when its task returns [`QueryAction::Finish`], usually because its lookup is
+//! done (`lookup.rs`), or after [`QUERY_TIMEOUT`] without progress. The application can also cancel it.
 
 use alloc::vec::Vec;
 
+use super::Kademlia;
 use super::dial_limits::Dial;
-use super::lookups::{MAINTENANCE_PARALLELISM, WRITE_PARALLELISM};
-use super::replication::{MAX_BULK_BYTES, OFFER_THRESHOLD, REPUBLISH_OFFER_THRESHOLD};
-use super::serving::Publisher;
-use super::{Kademlia, Pending};
+use super::store::Purpose;
+use crate::density::Region;
 use crate::lookup::Lookup;
-use crate::query::{
-    Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task, TransferTimes,
-};
-use crate::replication::Publish;
+use crate::maintenance::first_sparse_bucket;
+use crate::query::{Bootstrap, FindNode, FindValueTask, Query, SingleRequest, StoreReason, StoreTask, Task};
+use crate::replication::{MAX_BULK_BYTES, OFFER_THRESHOLD, Publish};
 use crate::requests::{OFFER_TIMEOUT, RequestState};
 use crate::slab::Handle;
-use crate::task::QueryAction;
+use crate::task::{QueryAction, record_query};
 use crate::timers::Timer;
 use crate::{
-    Address, Command, Contact, Duration, Event, FindValue, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId,
-    Now, Outbox, Output, QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, StoreOp,
-    Want,
+    Address, Command, Contact, Duration, Event, Finished, Key, Kind, MAX_BULK, MAX_SEEDS, NodeId,
+    QUERY_TIMEOUT, QueryError, QueryId, QueryStats, Read, Record, Request, Want,
 };
-
-/// How often a query that moves many records checks for slow peers.
-const STRAGGLER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a query waits before it retries contacts that may not be dialled yet.
 const DIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl<A: Address> Kademlia<A> {
-    pub(super) fn on_command(&mut self, now: Now, id: QueryId, command: Command<A>, out: &mut Outbox<A>) {
-        if self
-            .queries
-            .iter()
-            .filter(|(_, query)| query.id.is_some() && !query.is_reported)
-            .count()
-            >= self.config.max_queries
-        {
-            return out.push(Output::Event(too_many(id, &command)));
+    pub(super) fn on_command(&mut self, id: QueryId, command: Command<A>) {
+        let running = self.queries.values().filter(|query| query.is_awaited());
+        if running.count() >= self.config.max_queries {
+            return self.emit(too_many(id, &command));
         }
+        let (k, alpha) = (self.config.k, self.config.alpha);
         let (task, lookup) = match command {
-            Command::FindNode { target } => (
-                Task::FindNode(FindNode::exact()),
-                Some(self.lookup(now, target, (self.config.alpha, self.config.k), Vec::new())),
-            ),
+            Command::FindNode { target } => {
+                let lookup = self.lookup(target, k, alpha);
+                (Task::FindNode(FindNode::exact()), Some(lookup))
+            }
             Command::Locate { id } => {
-                let ways = (self.config.alpha, self.config.k);
-                let lookup = self.lookup(now, id.to_key(), ways, Vec::new());
-                (
-                    Task::FindNode(FindNode::with_peer_record(id.to_key())),
-                    Some(lookup),
-                )
+                let task = FindNode::with_peer_record(id.to_key());
+                (Task::FindNode(task), Some(self.lookup(id.to_key(), k, alpha)))
             }
             Command::FindValue { key, kind, read } => {
-                let want = if read == Read::Census {
-                    Want::Digest
-                } else {
-                    Want::Record
-                };
-                // From the start, all readers would find the providers with the smallest ids.
-                let anywhere = || NodeId::from_limbs([(); 4].map(|()| self.rng.next_u64()));
-                let ask = FindValue {
-                    key,
-                    kind,
-                    min_seq: 0,
-                    after: (kind == Kind::Provider).then(anywhere),
-                    want,
-                };
-                // A value that comes from several holders at once is waste, but one more finds a fast one; a census
-                // asks all.
-                let near = if read == Read::Census {
-                    self.config.k
-                } else {
-                    self.config.alpha + 1
-                };
-                (
-                    Task::FindValue(
-                        FindValueTask::new(ask, read, self.region(key, self.config.k)).held_by(self.holder()),
-                    ),
-                    Some(self.lookup(now, key, (self.config.alpha, near), Vec::new())),
-                )
+                let (task, lookup) = self.read(key, kind, read);
+                (Task::FindValue(task), Some(lookup))
             }
             Command::Store {
                 record,
@@ -87,404 +51,267 @@ impl<A: Address> Kademlia<A> {
                 pin,
                 enough,
             } => {
-                let lookup = self.holders_lookup(now, &record, WRITE_PARALLELISM.min(self.config.alpha));
-                (
-                    self.store_task(record, expected, StoreReason::Publish { pin }, enough),
-                    Some(lookup),
-                )
+                let lookup = self.write_lookup(record.key(), record.replicas().of(k));
+                let policy = self.policy(usize::MAX, OFFER_THRESHOLD);
+                let task = StoreTask::new(record, expected, StoreReason::Publish { pin }, &policy, enough);
+                (Task::Store(task), Some(lookup))
             }
             Command::StoreMany { mut records, pin } => {
                 records.truncate(MAX_BULK);
                 let policy = self.policy(MAX_BULK_BYTES, OFFER_THRESHOLD);
-                let first = records.first().map_or_else(Key::default, Record::key);
-                let (region, lookup) = self.bulk_lookup(now, first);
-                (
-                    Task::Publish(Publish::given(region, records, pin, policy)),
-                    Some(lookup),
-                )
+                let (region, lookup) =
+                    self.bulk_lookup(records.first().map_or_else(Key::default, Record::key));
+                let task = Publish::given(region, records, pin, policy);
+                (Task::Publish(task), Some(lookup))
             }
             Command::Bootstrap { mut contacts } => {
                 contacts.truncate(MAX_SEEDS);
-                let lookup = self.own_lookup(now, self.config.alpha, contacts);
+                let lookup = self.own_lookup(alpha, contacts);
                 (Task::Bootstrap(Bootstrap::default()), Some(lookup))
             }
-            Command::Ping { contact } => {
-                let task = SingleRequest::new(contact, Request::Ping);
+            Command::Ping { contact } => (Task::Single(SingleRequest::ping(contact)), None),
+            Command::Ask { contact, target } => {
+                let task = SingleRequest::find_node(self.local_id(), contact, target);
                 (Task::Single(task), None)
             }
-            Command::HandOff => (Task::AntiEntropy(self.handoff()), None),
-            Command::Ask { contact, target } => {
-                let request = Request::FindNode {
-                    target,
-                    peer_record: false,
-                };
-                let is_own = contact.id == self.local_id();
-                let task = SingleRequest::new(contact, request);
-                (Task::Single(if is_own { task.never_sent() } else { task }), None)
-            }
+            Command::HandOff => (Task::AntiEntropy(self.planner().handoff()), None),
         };
-        self.start(now, Some(id), task, lookup, out);
+        self.start(Some(id), task, lookup);
     }
 
-    pub(super) fn on_cancel(&mut self, now: Now, id: QueryId, out: &mut Outbox<A>) {
-        let found = self
-            .queries
-            .iter()
-            .find(|(_, query)| query.id == Some(id) && !query.is_reported)
-            .map(|(handle, _)| handle);
-        if let Some(handle) = found
-            && let Some(query) = self.end(now, handle, out)
-        {
-            self.after_end(now, &query, out);
+    fn read(&mut self, key: Key, kind: Kind, read: Read) -> (FindValueTask<A>, Lookup<A>) {
+        let mut request = record_query(key, kind);
+        if kind == Kind::Provider {
+            // Without a random start, all readers would find the providers with the smallest ids.
+            request.after = Some(NodeId::from_limbs([(); 4].map(|()| self.rng.next_u64())));
         }
-    }
-
-    pub(super) fn on_query_timer(&mut self, now: Now, index: u32, out: &mut Outbox<A>) {
-        let Some(handle) = self.queries.handle_at(index) else {
-            return;
-        };
-        self.replace_slow(now, handle, out);
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        if matches!(query.task, Task::IncomingOffer(_)) && query.started + OFFER_TIMEOUT <= now.monotonic {
-            return self.finish(now, handle, out);
+        let mut config = self.lookup_config(self.config.k, self.config.alpha);
+        match read {
+            Read::Census => request.want = Want::Digest,
+            // A value from several holders at once wastes bandwidth, but one more request finds a fast holder.
+            _ => config.parallelism_near = self.config.alpha + 1,
         }
-        if query.progress + QUERY_TIMEOUT <= now.monotonic {
-            let requests = &mut self.requests;
-            let mut is_sending = |request: &Handle| {
-                let request = requests.get_mut(*request);
-                request.is_some_and(|request| request.state == RequestState::Sending)
-            };
-            if !query.requests.iter().any(&mut is_sending) {
-                query.stats.timed_out = true;
-                return self.finish(now, handle, out);
-            }
-            // Requests that wait for the uplink have their own deadline.
-            query.progress = now.monotonic;
-        }
-        self.set_query_timer(now, handle);
-        if let Some(query) = self.queries.get_mut(handle)
-            && let Some(lookup) = &mut query.lookup
-        {
-            lookup.resume();
-        }
-        self.advance(now, handle, out);
+        let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
+        let task = FindValueTask::new(request, read, region).held_by(self.holder_id());
+        (task, self.lookup_with(key, config, Vec::new()))
     }
 
-    /// A query ends when no peer has taken or given records for [`QUERY_TIMEOUT`], whatever the
-    /// amount of data and the speed of the link.
-    fn set_query_timer(&mut self, now: Now, handle: Handle) {
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        let end = query.progress + QUERY_TIMEOUT;
-        let next = match query.task {
-            // The peer that sent the OFFER waits for no longer.
-            Task::IncomingOffer(_) => query.started + OFFER_TIMEOUT,
-            _ if query.is_bulk() => end.min(now.monotonic + STRAGGLER_CHECK_INTERVAL),
-            _ => end,
-        };
-        self.timers.set(Timer::Query(handle.index), next);
-    }
-
-    /// Abandons requests to peers that take ten times as long as the others to take or give records. The next nearest
-    /// replace them.
-    fn replace_slow(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        if let Task::AntiEntropy(task) = &mut query.task {
-            task.drop_idle(now.monotonic);
-        }
-        let requests = &mut self.requests;
-        let is_slow = |request: &Handle| {
-            let request = requests.get_mut(*request);
-            request.is_some_and(|request| {
-                request.kind.is_transfer() && query.is_straggler(request.created, now.monotonic)
-            })
-        };
-        let slow: Vec<Handle> = query.requests.iter().copied().filter(is_slow).collect();
-        for request in slow {
-            self.abandon(now, request, out);
-        }
-    }
-
-    /// Stores a record of this node at the k nearest nodes again.
-    pub(super) fn replicate(&mut self, now: Now, record: Record, out: &mut Outbox<A>) {
-        let lookup = self.holders_lookup(now, &record, MAINTENANCE_PARALLELISM);
-        let task = self.store_task(record, None, StoreReason::Replicate, usize::MAX);
-        self.stats.replications += 1;
-        self.start(now, None, task, Some(lookup), out);
-    }
-
-    /// Refreshes a bucket by a lookup of a random key. A lookup of this node's id refreshes all nearer buckets at once,
-    /// unless that would be the whole table: then a random key does so as well, and measures the size of the network.
-    pub(super) fn refresh(&mut self, now: Now, bucket: u32, out: &mut Outbox<A>) {
-        let lookup = match self.edge() {
-            Some(edge) if edge > 0 && bucket >= edge => {
-                self.stats.refreshes += 1;
-                self.own_lookup(now, MAINTENANCE_PARALLELISM, Vec::new())
-            }
-            _ => self.bucket_lookup(now, bucket),
-        };
-        let task = Task::FindNode(FindNode::for_maintenance());
-        self.start(now, None, task, Some(lookup), out);
-    }
-
-    fn store_task(&self, record: Record, expected: Option<u64>, role: StoreReason, enough: usize) -> Task<A> {
-        let offer_threshold = match role {
-            StoreReason::Replicate => REPUBLISH_OFFER_THRESHOLD,
-            StoreReason::Publish { .. } | StoreReason::Repair => OFFER_THRESHOLD,
-        };
-        let policy = self.policy(usize::MAX, offer_threshold);
-        let region = self.region(record.key(), record.replicas().of(self.config.k));
-        Task::Store(StoreTask::new(record, expected, role, &policy, enough, region))
-    }
-
-    pub(super) fn start(
-        &mut self,
-        now: Now,
-        id: Option<QueryId>,
-        task: Task<A>,
-        lookup: Option<Lookup<A>>,
-        out: &mut Outbox<A>,
-    ) {
-        let (started, stats, requests) = (now.monotonic, QueryStats::default(), Vec::new());
-        let handle = self.queries.insert(Query {
-            id,
-            is_reported: false,
-            started,
-            progress: started,
-            transfer_times: TransferTimes::default(),
-            stats,
-            requests,
-            lookup,
-            task,
-        });
-        self.set_query_timer(now, handle);
-        self.advance(now, handle, out);
+    /// Starts a query: of the application if it has an id, else of this node.
+    pub(super) fn start(&mut self, id: Option<QueryId>, task: Task<A>, lookup: Option<Lookup<A>>) {
+        let query = Query::new(id, task, lookup, self.now.monotonic);
+        let deadline = query.next_deadline(self.now.monotonic);
+        let handle = self.queries.insert(query);
+        self.timers.set(Timer::Query(handle), deadline);
+        self.advance(handle);
     }
 
     /// Carries out the actions of a query until it waits or ends. A query has at most about 2 k requests in flight, and
-    /// each turn sends one, starts a lookup, or stops, so the work of one call is bounded.
-    pub(super) fn advance(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        self.release(now, handle, out);
-        loop {
-            let Some(query) = self.queries.get_mut(handle) else {
-                return;
-            };
+    /// each iteration sends one, starts a lookup, or stops, so the work of one call is bounded.
+    pub(super) fn advance(&mut self, handle: Handle) {
+        self.report_quorum(handle);
+        while let Some(query) = self.queries.get_mut(handle) {
             match query.next() {
-                QueryAction::Ask(contact, request) => self.ask_peer(now, handle, contact, request, out),
-                QueryAction::Get(query) => {
-                    self.ask_store(Pending::Query(handle), StoreOp::Get { query }, out);
-                }
+                QueryAction::Ask(contact, request) => self.ask_peer(handle, contact, request),
+                QueryAction::Store(op) => self.ask_store(Purpose::Query(handle), op),
                 QueryAction::PutOwn { entries, when } => {
-                    let due = self.due_of_own(now, when, &entries);
-                    self.put(Pending::Query(handle), entries, due, Publisher::This, out);
+                    let due = self.schedule_republish(when, &entries);
+                    self.put_own(Purpose::Query(handle), entries, due);
                 }
                 QueryAction::PutOthers { entries, from } => {
-                    let due = self.due_of_others(now.unix);
-                    self.put(
-                        Pending::Query(handle),
-                        entries,
-                        due,
-                        Publisher::Other(from.as_ref()),
-                        out,
-                    );
+                    let due = self.next_stray_check();
+                    self.put_others(Purpose::Query(handle), entries, due, from.as_ref());
                 }
-                QueryAction::Store(op) => self.ask_store(Pending::Query(handle), op, out),
-                QueryAction::AnnounceJoined => self.announce_joined(handle, out),
-                QueryAction::NextBucket => {
-                    if !self.next_bucket(now, handle, out) {
-                        return self.finish(now, handle, out);
+                QueryAction::AnnounceJoined => self.announce_joined(handle),
+                QueryAction::NextBucket => match self.next_bucket(handle) {
+                    Some(bucket) => {
+                        self.stats.refreshes += 1;
+                        self.queries[handle].lookup = Some(self.bucket_lookup(bucket));
                     }
+                    None => return self.finish(handle),
+                },
+                QueryAction::ProbeRegion(region) => {
+                    self.stats.sybil_defences += u64::from(region.is_first_part());
+                    let target = region.random_target(&mut self.rng);
+                    self.queries[handle].lookup = Some(self.write_lookup(target, self.config.k));
                 }
-                QueryAction::ProbeRegion { bucket } => self.probe_region(now, handle, bucket),
                 QueryAction::FindRegion(key) => {
-                    let (region, lookup) = self.bulk_lookup(now, key);
-                    if let Some(query) = self.queries.get_mut(handle)
-                        && let Task::Publish(task) = &mut query.task
-                    {
+                    let (region, lookup) = self.bulk_lookup(key);
+                    let query = &mut self.queries[handle];
+                    if let Task::Publish(task) = &mut query.task {
                         task.begin(region);
                         query.lookup = Some(lookup);
                     }
                 }
                 QueryAction::Wait => return,
-                QueryAction::Finish => return self.finish(now, handle, out),
+                QueryAction::Finish => return self.finish(handle),
             }
         }
     }
 
-    /// Sends a request of a query, unless the contact may not be dialled.
-    fn ask_peer(
-        &mut self,
-        now: Now,
-        handle: Handle,
-        contact: Contact<A>,
-        request: Request,
-        out: &mut Outbox<A>,
-    ) {
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        // A peer that has answered this lookup has proven its address.
-        let dial = match query.has_response_from(contact.id) {
-            true => Dial::Now,
-            false => {
-                let namers = query.namers(contact.id);
-                self.may_dial(now, &contact, namers)
-            }
-        };
+    /// Sends a request of a running query, unless the contact may not be dialled.
+    fn ask_peer(&mut self, handle: Handle, contact: Contact<A>, request: Request) {
+        let namers = self.queries[handle].namers(contact.id);
+        let dial = namers.map_or(Dial::Now, |namers| self.may_dial(&contact, namers));
+        let query = &mut self.queries[handle];
         if dial == Dial::Now {
-            let request = self.send(now, contact, request, Some(handle), out);
-            if let Some(query) = self.queries.get_mut(handle) {
-                query.requests.push(request);
-                query.stats.requests += 1;
-            }
-            return;
-        }
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        if dial == Dial::Later && query.defer(contact.id) {
-            self.timers
-                .set(Timer::Query(handle.index), now.monotonic + DIAL_RETRY_DELAY);
+            self.send(contact, request, Some(handle));
+        } else if dial == Dial::Later && query.defer(contact.id) {
+            let retry = self.now.monotonic + DIAL_RETRY_DELAY;
+            self.timers.set(Timer::Query(handle), retry);
         } else {
             self.stats.dials_limited += 1;
-            query.explain(QueryError::NotAsked);
             query.discard_address(contact.id);
         }
     }
 
-    /// Notifies the application, once for each query, that the neighbourhood knows this node.
-    fn announce_joined(&mut self, handle: Handle, out: &mut Outbox<A>) {
-        if let Some(query) = self.queries.get_mut(handle)
-            && let Task::Bootstrap(join) = &mut query.task
-            && !core::mem::replace(&mut join.is_announced, true)
+    /// Notifies the application, once for each bootstrap, that the neighbourhood knows this node.
+    fn announce_joined(&mut self, handle: Handle) {
+        if let Task::Bootstrap(task) = &mut self.queries[handle].task
+            && !core::mem::replace(&mut task.is_announced, true)
         {
             let contacts = self.table.len();
-            out.push(Output::Event(Event::Joined { contacts }));
+            self.emit(Event::Joined { contacts });
         }
     }
 
-    /// Starts the lookup of the next bucket with room; false if there is none.
-    fn next_bucket(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) -> bool {
-        let Some(edge) = self.edge() else {
-            return false;
+    /// A lookup of a bootstrap is done. Returns the bucket to fill next.
+    fn next_bucket(&mut self, handle: Handle) -> Option<u32> {
+        let sparse = first_sparse_bucket(&self.table, self.config.k)?;
+        self.announce_joined(handle);
+        let query = &mut self.queries[handle];
+        let Task::Bootstrap(task) = &mut query.task else {
+            return None;
         };
-        self.announce_joined(handle, out);
-        let Some(query) = self.queries.get_mut(handle) else {
-            return false;
-        };
-        // The first lookup was that of this node's id. The others are samples of the network size.
-        if matches!(query.task, Task::Bootstrap(Bootstrap { bucket: Some(_), .. }))
-            && let Some(lookup) = query.lookup.take()
-        {
-            self.take_sample(now, &lookup);
+        // The first lookup is that of this node's id. The others are samples of the network size.
+        let sample = query.lookup.take_if(|_| task.bucket.is_some());
+        let bucket = task.next_bucket(&self.table, sparse, self.config.k);
+        if let Some(lookup) = sample {
+            self.take_sample(&lookup);
         }
-        let Some(query) = self.queries.get_mut(handle) else {
-            return false;
-        };
-        let Task::Bootstrap(join) = &mut query.task else {
-            return false;
-        };
-        let before = join.bucket.unwrap_or_default();
-        let (contacts, capacity) = (self.table.bucket_len(before), self.table.bucket_capacity(before));
-        let first = join.next_bucket(contacts, capacity, self.config.k);
-        // The lookup of this node's id has filled the nearer buckets.
-        let Some(bucket) = (first..edge).find(|&bucket| self.table.has_room(bucket)) else {
-            return false;
-        };
-        join.begin(bucket, self.table.bucket_len(bucket));
-        let lookup = self.bucket_lookup(now, bucket);
-        if let Some(query) = self.queries.get_mut(handle) {
-            query.lookup = Some(lookup);
-        }
-        true
+        bucket
     }
 
-    pub(super) fn finish(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        let Some(query) = self.end(now, handle, out) else {
+    pub(super) fn on_query_timer(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        self.abandon_stragglers(handle);
+        let Some(query) = self.queries.get_mut(handle) else {
             return;
         };
-        self.after_end(now, &query, out);
-        match (query.is_reported, query.event(self.table.len(), now.monotonic)) {
-            (false, Some(event)) => out.push(Output::Event(event)),
+        if matches!(query.task, Task::IncomingOffer(_)) && query.started + OFFER_TIMEOUT <= now {
+            return self.finish(handle);
+        }
+        if query.progress + QUERY_TIMEOUT <= now {
+            let mut requests = query
+                .requests
+                .iter()
+                .filter_map(|&request| self.requests.get(request));
+            if !requests.any(|request| request.state == RequestState::Sending) {
+                query.stats.timed_out = true;
+                return self.finish(handle);
+            }
+            // Requests that are queued for the uplink have their own deadline.
+            query.progress = now;
+        }
+        self.timers.set(Timer::Query(handle), query.next_deadline(now));
+        if let Some(lookup) = &mut query.lookup {
+            lookup.resume();
+        }
+        self.advance(handle);
+    }
+
+    /// Abandons the requests of a bulk transfer to peers that are much slower than the others. The next nearest peers
+    /// replace them.
+    fn abandon_stragglers(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        let Some(query) = self.queries.get_mut(handle) else {
+            return;
+        };
+        if let Task::AntiEntropy(task) = &mut query.task {
+            task.drop_idle(now);
+        }
+        let mut stragglers = query.requests.clone();
+        stragglers.retain(|&request| {
+            let request = self.requests.get(request);
+            request.is_some_and(|request| query.is_straggler(request, now))
+        });
+        for request in stragglers {
+            self.abandon(request);
+        }
+    }
+
+    /// Notifies the application once a quorum of peers holds its record. The query continues in the background, unless
+    /// too many queries are running.
+    fn report_quorum(&mut self, handle: Handle) {
+        if let Some(query) = self.queries.get_mut(handle)
+            && !query.is_reported
+            && query.has_quorum()
+            && let Some(event) = query.event(self.table.len(), self.now.monotonic)
+        {
+            query.is_reported = true;
+            self.emit(event);
+            if self.queries.len() > self.config.max_queries.saturating_mul(2) {
+                self.finish(handle);
+            }
+        }
+    }
+
+    pub(super) fn on_cancel(&mut self, id: QueryId) {
+        let found = self
+            .queries
+            .find(|query| query.id == Some(id) && query.is_awaited());
+        if let Some(handle) = found {
+            self.remove_query(handle);
+        }
+    }
+
+    /// Ends a query and reports its result.
+    pub(super) fn finish(&mut self, handle: Handle) {
+        let Some(query) = self.remove_query(handle) else {
+            return;
+        };
+        match (
+            query.is_reported,
+            query.event(self.table.len(), self.now.monotonic),
+        ) {
+            (false, Some(event)) => self.emit(event),
             (true, Some(Event::Stored(finished))) if finished.result.is_ok() => {
-                out.push(Output::Event(Event::Placed(finished)));
+                self.emit(Event::Placed(finished));
             }
             _ => {}
         }
     }
 
-    /// Notifies the application that enough peers hold its record. The query continues in the background, unless too
-    /// many do.
-    fn release(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        let contacts = self.table.len();
-        let Some(query) = self.queries.get_mut(handle) else {
-            return;
-        };
-        if query.is_reported || !query.has_quorum() {
-            return;
-        }
-        let Some(event) = query.event(contacts, now.monotonic) else {
-            return;
-        };
-        query.is_reported = true;
-        out.push(Output::Event(event));
-        if self.queries.len() > self.config.max_queries.saturating_mul(2) {
-            self.finish(now, handle, out);
-        }
-    }
-
-    /// Removes a query and ends its requests.
-    fn end(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) -> Option<Query<A>> {
+    /// Removes a query, releases its requests, and starts the work that follows from it.
+    fn remove_query(&mut self, handle: Handle) -> Option<Query<A>> {
         let query = self.queries.remove(handle)?;
-        self.timers.clear(Timer::Query(handle.index));
+        self.timers.clear(Timer::Query(handle));
         for &request in &query.requests {
-            self.release_request(now, request, out);
+            self.release_request(request);
         }
-        Some(query)
-    }
-
-    /// Starts what follows from the end of a query: repairs, and the next one of a series.
-    fn after_end(&mut self, now: Now, query: &Query<A>, out: &mut Outbox<A>) {
+        let is_own = query.id.is_none();
         match &query.task {
             Task::FindValue(task) => {
-                // Fast reads must not accumulate repairs at slow holders. The next read repairs them as well.
-                let room = self.queries.len() < self.config.max_queries.saturating_mul(2);
-                if let Some((record, stale)) = task.repair().filter(|_| room) {
-                    self.start(now, None, Task::Store(StoreTask::at(record, stale)), None, out);
-                }
-                if query.id.is_none() {
-                    self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
-                    self.adopt_newer_version(now, task, out);
-                    self.scan_due(now, out);
+                self.read_repair(task);
+                if is_own {
+                    self.on_refetched(task.newest());
                 }
             }
             Task::Store(task) if task.reason() == StoreReason::Replicate => {
-                self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
-                // Records that are still due wait for the next scan, or they would be sent again at once.
-                self.maintenance.more_due &= task.is_stored_locally();
-                self.scan_due(now, out);
+                self.continue_scan(task.is_stored_locally());
             }
-            Task::FindNode(_) if query.id.is_none() => {
-                if let Some(lookup) = query.lookup.as_ref().filter(|_| !query.stats.timed_out) {
-                    self.take_sample(now, lookup);
-                }
-                self.maintenance.refreshing = false;
-                self.refresh_next(now, out);
+            Task::FindNode(_) if is_own => {
+                self.on_refreshed(query.lookup.as_ref().filter(|_| !query.stats.timed_out));
             }
             Task::Publish(task) => {
-                if let Some(republished) = task.republished() {
-                    self.on_republished(now, republished, out);
+                if let Some(republish) = task.republished() {
+                    self.on_republished(republish);
                 }
             }
-            Task::AntiEntropy(task) => self.on_records_compared(task, query.id.is_none()),
-            Task::IncomingOffer(task) => self.answer_offer(task, out),
+            Task::AntiEntropy(task) => self.on_records_compared(task),
+            Task::IncomingOffer(task) => self.answer_offer(task),
             Task::FindNode(_) | Task::Store(_) | Task::Bootstrap(_) | Task::Single(_) => {}
         }
+        Some(query)
     }
 }
 
@@ -513,7 +340,7 @@ mod tests {
     use core::net::SocketAddr;
 
     use super::*;
-    use crate::{Config, Contact};
+    use crate::{Config, Now, Outbox, Output};
 
     #[test]
     fn a_ping_that_was_not_sent_says_so() {

@@ -1,233 +1,296 @@
-//! The node's own records are published again, region by region (`replication/publish.rs`).
-//!
-//! When a record is due, all records of its region that are due soon are published with it. So records that were
-//! published one by one come together, and a node with many keys republishes some regions at a time, no faster than its
-//! records are due. Due times are in the store, so republishing continues after a restart where it was.
+//! Starts the queries that keep records at their holders. `src/replication.rs` has the overview.
 
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::lookups::WRITE_PARALLELISM;
-use super::serving::Publisher;
-use super::{Kademlia, Pending};
+use super::Kademlia;
+use super::lookups::MAINTENANCE_PARALLELISM;
+use super::store::Purpose;
+use crate::density::Region;
 use crate::lookup::Lookup;
-use crate::query::{FindValueTask, StoreReason, Task};
-use crate::replication::{DueRegion, PlacementPolicy, Publish, Republish};
-use crate::summary::MAX_PREFIX_BITS;
-use crate::task::NextRepublish;
-use crate::timers::Timer;
-use crate::{
-    Address, Duration, Event, FindValue, Key, Kind, MAX_RECORD_BYTES, MAX_REPUBLISHED_REGIONS, Now, Outbox,
-    Output, Prefix, Read, Record, StoreEntry, UnixTime, Want,
+use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
+use crate::replication::{
+    AntiEntropy, Direction, MAX_REPUBLISH_BYTES, PlacementPolicy, Planner, Publish,
+    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
 };
+use crate::task::{NextRepublish, record_query};
+use crate::{
+    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Prefix, Read,
+    Record, StoreEntry, StoreOp, UnixTime,
+};
+
+/// Expired records removed at once; if there are more, the next batch follows at once.
+const EXPIRE_BATCH: usize = 256;
+
+/// Due records read at once.
+const DUE_BATCH: usize = MAX_RECORDS;
 
 /// Bits that the target of the lookup of a region shares with the key, beyond those of the region: enough for a network
 /// that is sixteen times as large as estimated.
 const EXTRA_PREFIX_BITS: u8 = 4;
 
-/// A signed record that its owner does not renew, or that all peers refuse, is stored again after this part of the
-/// interval at least, three hours by default.
-const EXPIRING_DIVISOR: u32 = 8;
-
-/// Records of a region are published early if they are due within a quarter of the interval, or of the remaining
-/// lifetime of the record that is due.
+/// Records of a region are republished early if they are due within a quarter of the interval, or of the remaining
+/// lifetime of the record that is due. So records that were published one by one come together.
 const EARLY_DIVISOR: u32 = 4;
 
-/// Bytes of own records in flight to the nodes of a region when they are republished: one of the largest is sent while
-/// another is acknowledged.
-const MAX_REPUBLISH_BYTES: usize = 2 * MAX_RECORD_BYTES;
-
-/// The same where the application waits: 100 Mbit/s with round trips of 80 ms.
-pub(super) const MAX_BULK_BYTES: usize = 1 << 20;
-
-/// Published immutable values of at least this many bytes are offered before they are sent: two more round trips take
-/// less time than 20 copies over an uplink of 10 Mbit/s.
-pub(super) const OFFER_THRESHOLD: usize = 4096;
-
-/// The same when they are published again: nearly all holders have them, and an offer takes some 50 bytes.
-pub(super) const REPUBLISH_OFFER_THRESHOLD: usize = 128;
-
-/// A record that too few peers have accepted is stored again after this time.
-const RETRY_DELAY: Duration = Duration::from_secs(600);
-
-/// The shortest time until an own record is stored again, however soon it expires: a lookup and its STOREs take some
-/// seconds.
-const MIN_REPUBLISH_DELAY: Duration = Duration::from_secs(5);
+/// A repair of this age is replaced by the next one, which chooses other peers and fetches the rest. Peers that send
+/// one useless record every few seconds could otherwise keep it running for seven hours.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<A: Address> Kademlia<A> {
-    /// Republishes the region of a record, unless that is under way or [`MAX_REPUBLISHED_REGIONS`]
-    /// regions are. One place is kept free for records that expire soon.
-    pub(super) fn republish(&mut self, now: Now, record: Record, out: &mut Outbox<A>) {
-        let (key, indexes) = (record.key(), MAX_REPUBLISHED_REGIONS);
-        let is_full = |indexes| self.maintenance.replicating >= indexes;
-        if is_full(indexes) {
+    /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
+    pub(super) fn expire(&mut self) {
+        if let Some(now) = self.clocks.earliest(self.now, self.table.len()) {
+            let limit = EXPIRE_BATCH;
+            self.ask_store(Purpose::Expire, StoreOp::Expire { now, limit });
+        }
+    }
+
+    /// Reads further due records, if there may be any and this node can republish them. Without progress, records that
+    /// are still due wait for the next scan, or they would be sent again at once.
+    pub(super) fn continue_scan(&mut self, has_progress: bool) {
+        self.replication.more_due &= has_progress;
+        if !self.replication.more_due
+            || self.replication.is_scanning
+            || self.table.is_empty()
+            || self.republish_capacity() == 0
+        {
             return;
         }
-        if self.is_republishing(key) || is_full((indexes - 1).max(1)) {
-            if record.expiry() <= now.unix + 2 * RETRY_DELAY && !self.is_replicating(key) {
-                self.maintenance.replicating += 1;
-                self.replicate(now, record, out);
+        self.replication.is_scanning = true;
+        let due = Due {
+            within: Prefix::ALL,
+            after: None,
+            own: false,
+            by: self.now.unix,
+            or_from: self.config.latest_due(self.now.unix),
+            limit: DUE_BATCH,
+        };
+        self.ask_store(Purpose::Scan, StoreOp::Due(due));
+    }
+
+    pub(super) fn on_scanned(&mut self, due: Vec<DueRecord>) {
+        self.replication.is_scanning = false;
+        self.replication.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
+        let mut others = Vec::new();
+        for DueRecord { record, own, .. } in due {
+            match own {
+                true => self.republish(record),
+                false => others.push(record),
+            }
+        }
+        self.check_stray_records(others);
+    }
+
+    /// How many more queries may republish records of this node at the same time.
+    fn republish_capacity(&self) -> usize {
+        let running = self.queries.values().filter(|query| query.is_republishing());
+        MAX_REPUBLISHED_REGIONS.saturating_sub(running.count())
+    }
+
+    /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
+    /// queries is reserved for records that expire soon.
+    fn republish(&mut self, record: Record) {
+        let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
+        let tasks = || self.queries.values().map(|query| &query.task);
+        let is_under_way = tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)));
+        if capacity == 0 || is_under_way {
+            return;
+        }
+        if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
+            if record.expiry() <= now + 2 * RETRY_DELAY {
+                self.republish_alone(record);
             }
             return;
         }
-        let region = self.region_of(key);
-        let left = Duration::from_secs(record.expiry().secs_since(now.unix));
-        let due = DueRegion {
-            prefix: region,
-            by: now.unix + self.config.republish.min(left) / EARLY_DIVISOR,
-            or_from: self.config.latest_due(now.unix),
-            now: now.unix,
+        let (region, target) = self.region_and_target(key);
+        let lifetime = Duration::from_secs(record.expiry().secs_since(now));
+        let due = Due {
+            within: region,
+            after: None,
+            own: true,
+            by: now + self.config.republish.min(lifetime) / EARLY_DIVISOR,
+            or_from: self.config.latest_due(now),
+            limit: MAX_RECORDS,
         };
-        let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
-        self.maintenance.replicating += 1;
-        let lookup = self.region_lookup(now, key, region);
-        let task = Task::Publish(Publish::due(due, policy));
-        self.start(now, None, task, Some(lookup), out);
-    }
-
-    /// A lookup of the 2 k nodes around a random point near the key, which include the holders of all keys of the
-    /// region.
-    fn region_lookup(&mut self, now: Now, key: Key, region: Prefix) -> Lookup<A> {
-        let point = self.point_near(key, region);
-        let results = self.config.k.saturating_mul(2);
-        self.maintenance_lookup(now, point, results)
-    }
-
-    /// The region of a key, and the same lookup for an application that waits.
-    pub(super) fn bulk_lookup(&mut self, now: Now, key: Key) -> (Prefix, Lookup<A>) {
-        let region = self.region_of(key);
-        let point = self.point_near(key, region);
-        let (far, results) = (
-            WRITE_PARALLELISM.min(self.config.alpha),
-            self.config.k.saturating_mul(2),
+        let task = Publish::due(
+            due,
+            now,
+            self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD),
         );
-        let lookup = self.lookup_of(now, point, (far, results), results, Vec::new());
-        (region, lookup)
+        let lookup = self.maintenance_lookup(target, self.config.k.saturating_mul(2));
+        self.start(None, Task::Publish(task), Some(lookup));
     }
 
-    /// A random point of the region that an attacker cannot predict, near the key: if the region has more nodes than
-    /// expected, the lookup finds those around the key.
-    fn point_near(&mut self, key: Key, region: Prefix) -> Key {
-        self.point_in(Prefix::new(
-            key.to_limbs()[0],
-            region.len().saturating_add(EXTRA_PREFIX_BITS),
-        ))
+    /// Republishes a record with a lookup of its own.
+    fn republish_alone(&mut self, record: Record) {
+        let replicas = record.replicas().of(self.config.k);
+        let lookup = self.lookup(record.key(), replicas, MAINTENANCE_PARALLELISM);
+        let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
+        let task = StoreTask::new(record, None, StoreReason::Replicate, &policy, usize::MAX);
+        self.stats.replications += 1;
+        self.start(None, Task::Store(task), Some(lookup));
     }
 
-    /// Parameters for the placement of records.
+    pub(super) fn on_republished(&mut self, done: &Republish) {
+        self.stats.sweeps += 1;
+        self.stats.records_swept += done.records;
+        self.stats.late_by = done.late_by;
+        for record in &done.expiring {
+            self.emit(Event::RepublishDue(record.clone()));
+        }
+        // Records beyond the capacity are due again soon.
+        for &key in done.outdated.iter().take(self.republish_capacity()) {
+            self.refetch(key);
+        }
+        for record in done.unplaced.iter().take(self.republish_capacity()) {
+            self.republish_alone(record.clone());
+        }
+        if done.has_store_failed {
+            self.replication.postpone_scan(self.now.monotonic);
+        }
+        self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
+    }
+
+    /// Reads an own record of which another node has published a newer version, to pin that one instead. Otherwise the
+    /// old version would return once the newer one has expired.
+    fn refetch(&mut self, key: Key) {
+        let read = Read::Quorum(self.config.read_quorum());
+        let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
+        let task = FindValueTask::new(record_query(key, Kind::Mutable), read, region);
+        let lookup = self.maintenance_lookup(key, self.config.k);
+        self.start(None, Task::FindValue(task), Some(lookup));
+    }
+
+    /// Replaces an own record by its newest version, which stays pinned. The store treats it as a record of others,
+    /// because the application may reject these.
+    pub(super) fn on_refetched(&mut self, newest: Option<&Record>) {
+        if let Some(newest) = newest {
+            let entries = vec![StoreEntry::from(newest.clone())];
+            let due = self.schedule_republish(NextRepublish::Normal, &entries);
+            self.put_others(Purpose::Reschedule, entries, due, None);
+        }
+        self.continue_scan(true);
+    }
+
+    /// Returns when own records are due next, and makes sure that a scan finds them in time.
+    pub(super) fn schedule_republish(&mut self, when: NextRepublish, entries: &[StoreEntry]) -> UnixTime {
+        let (config, rng) = (&self.config, &mut self.rng);
+        let due = self
+            .replication
+            .schedule_republish(config, rng, self.now, when, entries);
+        self.set_maintenance_timer();
+        due
+    }
+
+    /// The region of a key, and a lookup of its nodes for a write of the application.
+    pub(super) fn bulk_lookup(&mut self, key: Key) -> (Prefix, Lookup<A>) {
+        let (region, target) = self.region_and_target(key);
+        (region, self.write_lookup(target, self.config.k.saturating_mul(2)))
+    }
+
+    /// The region of a key, and a random target in it that an attacker cannot predict. The target is near the key: if
+    /// the region has more nodes than expected, its lookup finds those around the key.
+    fn region_and_target(&mut self, key: Key) -> (Prefix, Key) {
+        let region = self.region_of(key);
+        let near = Prefix::new(key.to_limbs()[0], region.len().saturating_add(EXTRA_PREFIX_BITS));
+        (region, self.rng.key_in(near))
+    }
+
     pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
         PlacementPolicy {
             k: self.config.k,
-            me: self.holder(),
-            network_size: self.network_size_for_defence(),
+            me: self.holder_id(),
+            network_size: self.density().for_sybil_defence(),
             bytes_in_flight,
             offer_threshold,
             quorum: self.config.write_quorum(),
         }
     }
 
-    /// The region of a key: the part of the key space around it in which k/2 to k nodes are expected.
-    /// [`Command::StoreMany`](crate::Command::StoreMany) stores the records of one region together.
-    #[must_use]
-    pub fn region_of(&self, key: Key) -> Prefix {
-        let nodes = self.network_size().map_or(1, |network_size| network_size.nodes);
-        let regions = (nodes.saturating_mul(2) / self.config.k.max(1) as u64).max(1);
-        let bits = regions.ilog2().min(MAX_PREFIX_BITS.into()) as u8;
-        Prefix::new(key.to_limbs()[0], bits)
+    /// Sends the newest version that a read has found to the holders of older ones. It is skipped if too many queries
+    /// are running, so that fast reads do not accumulate repairs at slow holders; the next read makes up for it.
+    pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
+        if self.queries.len() < self.config.max_queries.saturating_mul(2)
+            && let Some((record, stale)) = read.repair()
+        {
+            let task = StoreTask::at(record, stale, &self.policy(usize::MAX, usize::MAX));
+            self.start(None, Task::Store(task), None);
+        }
     }
 
-    /// Whether a record is being republished alone.
-    fn is_replicating(&self, key: Key) -> bool {
-        self.queries.iter().any(|(_, query)| match &query.task {
-            Task::Store(task) => task.reason() == StoreReason::Replicate && task.key() == key,
-            _ => false,
-        })
+    /// Starts to fetch the records that this node should hold, unless that is under way.
+    pub(super) fn repair(&mut self) {
+        if let Some(running) = self.queries.find(|query| query.compares(Direction::Pull)) {
+            if self.now.monotonic < self.queries[running].started + REPAIR_TIMEOUT {
+                return;
+            }
+            self.finish(running);
+        }
+        if self.holder_id().is_some() && !self.table.is_empty() {
+            self.stats.repairs += 1;
+            let thorough = !self.replication.has_repaired;
+            let task = self.planner().repair(thorough);
+            self.start(None, Task::AntiEntropy(task), None);
+        }
     }
 
-    fn is_republishing(&self, key: Key) -> bool {
-        self.queries.iter().any(|(_, query)| match &query.task {
-            Task::Publish(task) => task.republishes(key),
-            _ => false,
-        }) || self.is_replicating(key)
-    }
-
-    /// The republishing of a region has ended.
-    pub(super) fn on_republished(&mut self, now: Now, done: &Republish, out: &mut Outbox<A>) {
-        self.maintenance.replicating = self.maintenance.replicating.saturating_sub(1);
-        self.stats.sweeps += 1;
-        self.stats.records_swept += done.records;
-        self.stats.late_by = done.late_by;
-        for record in &done.expiring {
-            out.push(Output::Event(Event::RepublishDue(record.clone())));
-        }
-        // The others are due again soon.
-        let limit = MAX_REPUBLISHED_REGIONS;
-        let room = limit.saturating_sub(self.maintenance.replicating);
-        for &key in done.outdated.iter().take(room) {
-            self.maintenance.replicating += 1;
-            self.refetch_outdated(now, key, out);
-        }
-        let room = limit.saturating_sub(self.maintenance.replicating);
-        for record in done.alone.iter().take(room) {
-            self.maintenance.replicating += 1;
-            self.replicate(now, record.clone(), out);
-        }
-        if done.has_store_failed {
-            self.maintenance.postpone_scan(now.monotonic, RETRY_DELAY);
-        }
-        // Records that are still due wait for the next scan, or they would be sent again at once.
-        self.maintenance.more_due &= done.records > 0 || !done.alone.is_empty();
-        self.scan_due(now, out);
-    }
-
-    /// Reads a record of this node of which another node has published a newer version, to keep that one instead
-    /// ([`adopt_newer_version`](Self::adopt_newer_version)). Otherwise the old version would return once the newer one
-    /// has expired. It counts as a region that is being republished.
-    fn refetch_outdated(&mut self, now: Now, key: Key, out: &mut Outbox<A>) {
-        let ask = FindValue {
-            key,
-            kind: Kind::Mutable,
-            min_seq: 0,
-            after: None,
-            want: Want::Record,
+    /// Reschedules due records of others. Those for which this node is not responsible are offered to a node that is.
+    fn check_stray_records(&mut self, records: Vec<Record>) {
+        // A client is responsible for no records.
+        let segments = match self.client_mode {
+            true => Vec::new(),
+            false => self.planner().responsibilities(),
         };
-        let read = Read::Quorum(self.config.read_quorum());
-        let task = FindValueTask::new(ask, read, self.region(key, self.config.k));
-        let lookup = self.maintenance_lookup(now, key, self.config.k);
-        self.start(now, None, Task::FindValue(task), Some(lookup), out);
+        let is_responsible = |record: &Record| segments.iter().any(|segment| segment.contains(record));
+        let (held, mut strays): (Vec<_>, Vec<_>) = records.into_iter().partition(is_responsible);
+        if !strays.is_empty() && self.is_handing_off() {
+            // They stay due until the next scan.
+            self.replication.more_due = false;
+            strays.clear();
+        }
+        if let Some(task) = self.planner().push_strays(&strays) {
+            self.start(None, Task::AntiEntropy(task), None);
+        }
+        self.reschedule(held, self.config.stray_check());
+        self.reschedule(strays, self.config.stray_recheck());
     }
 
-    /// Replaces an own record by the newer version that was read, which so becomes the node's own. The store handles it
-    /// like records of others, because the application may reject these.
-    pub(super) fn adopt_newer_version(&mut self, now: Now, found: &FindValueTask<A>, out: &mut Outbox<A>) {
-        let Some(newest) = found.newest() else { return };
-        let entries = vec![StoreEntry::from(newest.clone())];
-        let due = self.due_of_own(now, NextRepublish::Normal, &entries);
-        self.put(Pending::Note, entries, due, Publisher::Other(None), out);
+    fn reschedule(&mut self, records: Vec<Record>, interval: Duration) {
+        if !records.is_empty() {
+            let entries = records.into_iter().map(StoreEntry::from).collect();
+            let due = self.now.unix + self.rng.shortened(interval);
+            self.put_others(Purpose::Reschedule, entries, due, None);
+        }
     }
 
-    /// When own records are republished next: before the first of them expires, and all of a batch together.
-    pub(super) fn due_of_own(&mut self, now: Now, again: NextRepublish, entries: &[StoreEntry]) -> UnixTime {
-        let (usual, half) = (self.config.republish, half_of_lifetime(now.unix, entries));
-        let wait = match again {
-            NextRepublish::Normal => usual.min(half),
-            // Halves of the remaining lifetime would become ever shorter.
-            NextRepublish::Expiring => usual.min(half).max(usual / EXPIRING_DIVISOR),
-            NextRepublish::Refused => half.min(usual / EXPIRING_DIVISOR),
-            NextRepublish::Retry => half.min(RETRY_DELAY),
-        };
-        let wait = self.rng.shortened(wait.max(MIN_REPUBLISH_DELAY));
-        self.maintenance.scan_after(&self.config, now.monotonic, wait);
-        self.timers.set(Timer::Maintenance, self.maintenance.next());
-        now.unix + wait
+    /// The due time of a record of others that is stored now.
+    pub(super) fn next_stray_check(&mut self) -> UnixTime {
+        self.now.unix + self.rng.shortened(self.config.stray_check())
     }
-}
 
-/// Half of the shortest remaining lifetime.
-fn half_of_lifetime(now: UnixTime, entries: &[StoreEntry]) -> Duration {
-    let records = entries.iter().filter_map(|entry| entry.record.as_ref().ok());
-    let left = records
-        .map(|record: &Record| record.expiry().secs_since(now))
-        .min();
-    left.map_or(Duration::MAX, |left| Duration::from_secs(left / 2))
+    /// Whether this node is sending records to their new holders of its own accord.
+    pub(super) fn is_handing_off(&self) -> bool {
+        let is_handoff = |query: &Query<A>| query.id.is_none() && query.compares(Direction::Push);
+        self.queries.values().any(is_handoff)
+    }
+
+    pub(super) const fn on_records_compared(&mut self, task: &AntiEntropy<A>) {
+        match task.direction() {
+            Direction::Pull => {
+                self.replication.has_repaired |= task.is_useful();
+                self.stats.records_pulled += task.transferred();
+            }
+            Direction::Push => self.stats.records_pushed += task.transferred(),
+        }
+    }
+
+    pub(super) fn planner(&mut self) -> Planner<'_, A> {
+        Planner {
+            table: &self.table,
+            scratch: &mut self.scratch,
+            rng: &mut self.rng,
+            k: self.config.k,
+        }
+    }
 }

@@ -1,8 +1,8 @@
-//! What happens while a response does not come: the query asks another peer as well, then continues without it, and in
-//! the end the peer has failed.
+//! Late responses: the query asks another peer as well, then continues without the response, and finally the peer
+//! counts as failed.
 //!
-//! A request that waits for the uplink of this node has no deadline until it was sent: the delay says nothing about its
-//! peer.
+//! A request that is queued for the uplink of this node has no deadline until it was sent: the delay says nothing about
+//! its peer.
 //!
 //! ```text
 //!   sent ──► hedged ──────────────────► abandoned ─────────► timed out: the peer is down
@@ -10,23 +10,15 @@
 //!                └─ late as well: the peer is suspect, and late requests to it are abandoned
 //! ```
 
-use alloc::vec::Vec;
-
 use super::Kademlia;
 use crate::peers::Liveness;
 use crate::requests::{PendingRequest, RequestEnd, RequestKind, RequestState, UPLINK_TIMEOUT};
 use crate::slab::Handle;
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Now, Outbox};
+use crate::{Address, Contact, Duration};
 
-/// Requests to one contact that end or are abandoned with its PING; those beyond reach their own deadlines.
-const MAX_ENDED_AT_ONCE: usize = 16;
-
-/// Abandoned requests in flight. Further ones are cancelled, and their peers do not count as failed.
-const MAX_ABANDONED: usize = 128;
-
-/// How long the uplink counts as busy after a large request began to wait for it or got through: a value of the largest
-/// size takes a second at 500 kbit/s.
+/// How long the uplink counts as busy after a large request was queued or got through: a value of the largest size
+/// takes a second at 500 kbit/s.
 const UPLINK_BUSY_TIME: Duration = Duration::from_secs(2);
 
 /// The shortest extension of a deadline while most peers of a query are late.
@@ -38,235 +30,190 @@ fn extended(waited: Duration) -> Duration {
 }
 
 impl<A: Address> Kademlia<A> {
-    /// Bytes of a request or of its response got through (`sent`), or the request has to wait for the uplink.
-    pub(super) fn on_progress(&mut self, now: Now, handle: Handle, sent: bool, out: &mut Outbox<A>) {
+    pub(super) fn set_request_timer(&mut self, handle: Handle) {
+        let deadline = self.requests[handle].next_deadline();
+        self.timers.set(Timer::Request(handle), deadline);
+    }
+
+    /// Bytes of a request or of its response got through (`sent`), or the request is queued for the uplink.
+    pub(super) fn on_progress(&mut self, handle: Handle, sent: bool) {
+        let now = self.now.monotonic;
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
-        let was_queued = request.state == RequestState::Sending;
-        match (request.state, sent) {
-            (RequestState::Sending, true) => {
-                (request.state, request.sent) = (RequestState::Waiting, now.monotonic);
-                self.uplink_progress = now.monotonic;
-            }
-            (state, false) => {
-                request.state = RequestState::Sending;
-                // The query waits for it again: not the peer was slow, but the way to it.
-                if state == RequestState::Abandoned
-                    && let Some(query) = request.query.and_then(|query| self.queries.get_mut(query))
-                {
-                    query.requests.push(handle);
-                }
-            }
+        let before = request.state;
+        if !sent {
+            request.state = RequestState::Sending;
+        } else if before == RequestState::Sending {
+            (request.state, request.sent) = (RequestState::Waiting, now);
+            self.uplink_progress = now;
+        } else if now.since(request.sent) >= UPLINK_TIMEOUT {
             // A response of the largest size takes a while; one that never ends must not take longer.
-            (_, true) if now.monotonic.since(request.sent) < UPLINK_TIMEOUT => {}
-            (_, true) => return,
+            return;
         }
-        request.last_progress = now.monotonic;
-        self.uplink_busy_until = now.monotonic + UPLINK_BUSY_TIME;
-        self.timers
-            .set(Timer::Request(handle.index), request.next_deadline());
-        // Large amounts of data do not end a query, but a lack of progress does.
+        request.last_progress = now;
+        self.uplink_busy_until = now + UPLINK_BUSY_TIME;
+        self.timers.set(Timer::Request(handle), request.next_deadline());
         if let Some(query) = request.query.and_then(|query| self.queries.get_mut(query)) {
-            query.progress = now.monotonic;
+            query.progress = now;
+            if !sent && before == RequestState::Abandoned {
+                // The uplink was slow and not the peer, so the query waits for the response again.
+                query.requests.push(handle);
+            }
         }
-        if request.was_suspect && !sent && !was_queued {
-            // Another peer is asked at once, as if the request had left at once.
-            self.hedge(now, handle, out);
+        if request.was_suspect && !sent && before != RequestState::Sending {
+            // Another peer is asked at once, as if the request had not been queued.
+            self.hedge(handle);
         }
     }
 
-    /// A deadline of a request has passed.
-    pub(super) fn on_request_timer(&mut self, now: Now, index: u32, out: &mut Outbox<A>) {
-        let Some(handle) = self.requests.handle_at(index) else {
-            return;
-        };
+    pub(super) fn on_request_timer(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
         let Some(request) = self.requests.get_mut(handle) else {
             return;
         };
-        let timer = Timer::Request(index);
+        let idle = now.since(request.last_progress);
         if request.state == RequestState::Sending {
             request.last_progress = request.last_progress.max(self.uplink_progress);
-            let next = request.next_deadline();
-            return match next > now.monotonic {
-                true => self.timers.set(timer, next),
-                false => self.end_request(now, handle, RequestEnd::UplinkStalled, out),
-            };
-        }
-        let (contact, kind, was_suspect) = (request.contact.clone(), request.kind, request.was_suspect);
-        let waited = now.monotonic.since(request.sent);
-        let silent = now.monotonic.since(request.last_progress);
-        if silent >= request.deadlines.fail {
-            return self.end_request(now, handle, RequestEnd::TimedOut, out);
-        }
-        if silent >= request.deadlines.abandon {
-            if self.may_abandon(now, handle) {
-                self.abandon(now, handle, out);
-                self.suspect(now, &contact, out);
-            } else if let Some(request) = self.requests.get_mut(handle) {
-                request.deadlines.abandon = extended(silent).min(request.deadlines.fail);
-                self.timers.set(timer, request.next_deadline());
+            match request.next_deadline() > now {
+                true => self.set_request_timer(handle),
+                false => self.end_request(handle, RequestEnd::UplinkStalled),
             }
-            return;
+        } else if idle >= request.deadlines.fail {
+            self.end_request(handle, RequestEnd::TimedOut);
+        } else if idle < request.deadlines.abandon {
+            self.on_late(handle);
+        } else if self.may_abandon(handle) {
+            let contact = self.requests[handle].contact.clone();
+            self.abandon(handle);
+            self.mark_suspect(&contact);
+        } else {
+            let deadlines = &mut self.requests[handle].deadlines;
+            deadlines.abandon = extended(idle).min(deadlines.fail);
+            self.set_request_timer(handle);
         }
-        if kind.waits_for_disk()
-            && !was_suspect
-            && waited < self.config.tuning.timeouts.store_floor / 8
-            && let Some(query) = request.query.and_then(|query| self.queries.get_mut(query))
-            && !query.is_mostly_answered()
-        {
-            // Most peers are late: their disks are slow, or this node is busy.
-            request.deadlines.hedge = extended(waited);
-            return self.timers.set(timer, request.next_deadline());
+    }
+
+    /// The first deadline of a request has passed.
+    fn on_late(&mut self, handle: Handle) {
+        let now = self.now.monotonic;
+        let request = &self.requests[handle];
+        let (contact, kind, was_suspect) = (request.contact.clone(), request.kind, request.was_suspect);
+        if kind.waits_for_disk() && !was_suspect && self.is_delay_local(request) {
+            self.requests[handle].deadlines.hedge = extended(now.since(request.sent));
+            return self.set_request_timer(handle);
         }
-        request.state = RequestState::Hedged;
-        self.timers.set(timer, request.next_deadline());
+        self.requests[handle].state = RequestState::Hedged;
+        self.set_request_timer(handle);
         if kind == RequestKind::Ping {
             // A late PING alone says little, but it is the second late response.
-            if !self.late_requests_to(&contact).is_empty() {
-                self.suspect(now, &contact, out);
+            if !self.requests.to(&contact, PendingRequest::is_hedged).is_empty() {
+                self.mark_suspect(&contact);
             }
-            return;
-        }
-        if !was_suspect && self.is_suspect(now, &contact) && self.may_abandon(now, handle) {
+        } else if !was_suspect && self.liveness.is_suspect(&contact, now) && self.may_abandon(handle) {
             // The peer became suspect after this was sent.
-            return self.abandon(now, handle, out);
+            self.abandon(handle);
+        } else {
+            if kind.waits_for_disk() || self.is_only_peer_asked(&contact) {
+                // A PING distinguishes a slow disk from a dead peer.
+                self.probe(contact);
+            }
+            self.hedge(handle);
         }
-        if kind.waits_for_disk() || self.is_only_request_of_young_node(&contact) {
-            // A PING tells a slow disk from a dead peer.
-            self.probe(now, contact, out);
-        }
-        self.hedge(now, handle, out);
+    }
+
+    /// Whether most peers of the request's query are late, so that the connection or the processor of this node is the
+    /// likely cause. That explains a delay of up to half a second by default.
+    fn is_delay_local(&self, request: &PendingRequest<A>) -> bool {
+        let query = request.query.and_then(|query| self.queries.get(query));
+        self.now.monotonic.since(request.sent) < self.config.tuning.timeouts.store_floor / 8
+            && query.is_some_and(|query| !query.is_mostly_answered())
     }
 
     /// Whether a node that has yet to learn how long responses take waits for this unknown peer alone. Then neither its
     /// uplink nor its processor causes the delay, and a PING decides sooner than the deadline for unknown peers.
-    fn is_only_request_of_young_node(&self, contact: &Contact<A>) -> bool {
-        let mut requests = self.requests.iter();
+    fn is_only_peer_asked(&self, contact: &Contact<A>) -> bool {
         self.timeouts.is_warming_up()
             && self.table.get(contact.id).is_none()
-            && requests.all(|(_, request)| request.contact.id == contact.id)
+            && self
+                .requests
+                .values()
+                .all(|request| request.contact.id == contact.id)
     }
 
     /// The query of a late request asks another peer as well.
-    fn hedge(&mut self, now: Now, late: Handle, out: &mut Outbox<A>) {
-        if let Some(request) = self.requests.get_mut(late)
-            && let Some(handle) = request.query
+    fn hedge(&mut self, late: Handle) {
+        let request = &self.requests[late];
+        if let Some(handle) = request.query
             && let Some(query) = self.queries.get_mut(handle)
         {
             self.stats.hedges += 1;
-            query.on_slow(request.contact.id);
-            self.advance(now, handle, out);
+            if let Some(lookup) = &mut query.lookup {
+                lookup.on_slow(request.contact.id);
+            }
+            self.advance(handle);
         }
     }
 
-    /// A contact has not answered a PING in time, or anything else for much longer. Until it answers or counts as down,
-    /// queries do not wait for it.
-    fn suspect(&mut self, now: Now, contact: &Contact<A>, out: &mut Outbox<A>) {
-        let known = self.liveness.get(contact, now.monotonic);
-        if !matches!(known, Some(Liveness::Down { .. })) {
-            let until = now.monotonic + self.config.tuning.timeouts.initial;
+    /// A contact has not answered a PING in time, or another request for much longer. Until it answers or counts as
+    /// down, queries do not wait for it.
+    fn mark_suspect(&mut self, contact: &Contact<A>) {
+        if !self.liveness.is_down(contact, self.now.monotonic) {
+            let until = self.now.monotonic + self.config.tuning.timeouts.initial;
             self.liveness.insert(contact, Liveness::Suspect, until);
         }
-        for handle in self.late_requests_to(contact) {
-            if self.may_abandon(now, handle) {
-                self.abandon(now, handle, out);
+        for handle in self.requests.to(contact, PendingRequest::is_hedged) {
+            if self.may_abandon(handle) {
+                self.abandon(handle);
             }
         }
     }
 
-    pub(super) fn is_suspect(&self, now: Now, contact: &Contact<A>) -> bool {
-        self.liveness.get(contact, now.monotonic) == Some(&Liveness::Suspect)
-    }
-
-    /// Whether a query can ask another peer in place of one that does not answer.
-    pub(super) fn has_alternatives(&mut self, query: Option<Handle>) -> bool {
-        self.query_mut(query).is_some_and(|query| query.lookup.is_some())
-    }
-
-    /// Whether a query may continue without a response: another peer can take its place, and the delay is likely the
-    /// peer's. While most peers of the query are late, the connection of this node is likely slow, and they have half a
-    /// second.
-    fn may_abandon(&mut self, now: Now, handle: Handle) -> bool {
-        let Some(request) = self.requests.get_mut(handle) else {
-            return false;
-        };
-        let waited = now.monotonic.since(request.sent);
-        let query = request.query.and_then(|query| self.queries.get_mut(query));
-        query.is_some_and(|query| {
-            let is_long = waited >= self.config.tuning.timeouts.store_floor / 8;
-            query.lookup.is_some() && (is_long || query.is_mostly_answered())
+    /// Whether a query may continue without a response: its lookup can ask another peer, and the delay is likely the
+    /// peer's.
+    fn may_abandon(&self, handle: Handle) -> bool {
+        self.requests.get(handle).is_some_and(|request| {
+            let query = request.query.and_then(|query| self.queries.get(query));
+            query.is_some_and(|query| query.lookup.is_some()) && !self.is_delay_local(request)
         })
     }
 
-    /// Late requests of queries to a contact.
-    fn late_requests_to(&self, contact: &Contact<A>) -> Vec<Handle> {
-        self.requests_to(contact, |request| {
-            request.state == RequestState::Hedged && request.kind != RequestKind::Ping
-        })
-    }
-
-    fn requests_to(&self, contact: &Contact<A>, wanted: impl Fn(&PendingRequest<A>) -> bool) -> Vec<Handle> {
-        let requests = self.requests.iter();
-        let wanted = requests.filter(|(_, request)| request.contact == *contact && wanted(request));
-        wanted.map(|(handle, _)| handle).take(MAX_ENDED_AT_ONCE).collect()
-    }
-
-    /// A query continues without a response. One that still comes is used; if none comes, the peer has failed.
-    pub(super) fn abandon(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        let has_room = self.may_abandon_more();
-        let Some(request) = self.requests.get_mut(handle) else {
+    /// Lets a query continue without a response. One that still comes is used; if none comes, the peer has failed.
+    pub(super) fn abandon(&mut self, handle: Handle) {
+        let Some(query_handle) = self.requests.get(handle).and_then(|request| request.query) else {
             return;
         };
-        let Some(query) = request.query else { return };
-        if !has_room {
-            return self.end_request(now, handle, RequestEnd::Late, out);
+        if !self.requests.may_abandon_more() {
+            return self.end_request(handle, RequestEnd::Late);
         }
-        request.state = RequestState::Abandoned;
-        self.timers
-            .set(Timer::Request(handle.index), request.next_deadline());
-        let contact = request.contact.clone();
-        let id = contact.id;
-        // A lookup of the k closest waits for this peer until it counts as down: a PING decides that in half a second
+        self.requests[handle].state = RequestState::Abandoned;
+        self.set_request_timer(handle);
+        // A lookup of the k nearest waits for this peer until it counts as down: a PING decides that in half a second
         // instead of two.
-        self.probe(now, contact, out);
+        let contact = self.requests[handle].contact.clone();
+        let id = contact.id;
+        self.probe(contact);
         self.stats.failures += 1;
-        if let Some(asking) = self.queries.get_mut(query) {
-            asking.requests.retain(|&other| other != handle);
-            asking.stats.failures += 1;
-            asking.on_overdue(id);
-            self.advance(now, query, out);
+        if let Some(query) = self.queries.get_mut(query_handle) {
+            query.requests.retain(|&other| other != handle);
+            query.stats.failures += 1;
+            query.on_overdue(id);
+            self.advance(query_handle);
         }
-    }
-
-    fn may_abandon_more(&self) -> bool {
-        let requests = self.requests.iter();
-        let abandoned = requests.filter(|(_, request)| request.state == RequestState::Abandoned);
-        abandoned.count() < MAX_ABANDONED
     }
 
     /// The query of a request has ended. The request is cancelled unless it is late: its outcome shows whether the peer
     /// is down, or every query that ends early would ask the same dead peers again.
-    pub(super) fn release_request(&mut self, now: Now, handle: Handle, out: &mut Outbox<A>) {
-        let has_room = self.may_abandon_more();
-        let Some(request) = self.requests.get_mut(handle) else {
-            return;
-        };
-        if request.state == RequestState::Hedged && has_room {
+    pub(super) fn release_request(&mut self, handle: Handle) {
+        let is_late = |request: &PendingRequest<A>| request.state == RequestState::Hedged;
+        if self.requests.get(handle).is_some_and(is_late) && self.requests.may_abandon_more() {
+            let request = &mut self.requests[handle];
             request.state = RequestState::Abandoned;
-            let next = request.next_deadline();
-            let next = next.max(now.monotonic + Duration::from_micros(1));
-            self.timers.set(Timer::Request(handle.index), next);
+            let earliest = self.now.monotonic.after(Duration::ZERO);
+            self.timers
+                .set(Timer::Request(handle), request.next_deadline().max(earliest));
         } else {
-            self.end_request(now, handle, RequestEnd::Cancelled, out);
-        }
-    }
-
-    /// A contact did not answer a PING, so it will not answer the requests of queries either. The second PING, which
-    /// decides whether it stays in the table, continues.
-    pub(super) fn end_requests_to(&mut self, now: Now, contact: &Contact<A>, out: &mut Outbox<A>) {
-        for handle in self.requests_to(contact, |request| request.query.is_some()) {
-            self.end_request(now, handle, RequestEnd::Late, out);
+            self.end_request(handle, RequestEnd::Cancelled);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Joining: a lookup of this node's id, then lookups that fill the buckets, from the far half of the key space inwards.
 
 use crate::lookup::{Lookup, Step};
+use crate::table::RoutingTable;
 use crate::task::{QueryAction, QueryEnd, QueryTask};
 use crate::{Address, Event, outcome};
 
@@ -21,21 +22,26 @@ pub(crate) struct Bootstrap {
 const UNPRODUCTIVE_LOOKUPS: usize = 4;
 
 impl Bootstrap {
-    /// The first bucket that may be looked at next, now that the one before has this number of contacts. A bucket that
-    /// takes more contacts than the k that one lookup finds gets further lookups.
-    pub(crate) fn next_bucket(&mut self, contacts: usize, capacity: usize, k: usize) -> u32 {
-        let Some(bucket) = self.bucket else { return 0 };
-        let brought = contacts.saturating_sub(self.contacts_before);
-        self.unproductive = if brought > k / 4 { 0 } else { self.unproductive + 1 };
-        bucket + u32::from(capacity <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
-    }
-
-    /// Starts a lookup of a bucket that has this number of contacts.
-    pub(crate) fn begin(&mut self, bucket: u32, contacts: usize) {
-        if self.bucket != Some(bucket) {
+    /// The bucket to look up next: one that is not full, before the `sparse` ones, which the lookup of this node's id
+    /// has filled. A bucket that takes more contacts than the k that one lookup finds gets further lookups.
+    pub(crate) fn next_bucket<A: Address>(
+        &mut self,
+        table: &RoutingTable<A>,
+        sparse: u32,
+        k: usize,
+    ) -> Option<u32> {
+        let first = self.bucket.map_or(0, |bucket| {
+            let added = table.bucket_len(bucket).saturating_sub(self.contacts_before);
+            self.unproductive = if added > k / 4 { 0 } else { self.unproductive + 1 };
+            bucket
+                + u32::from(table.bucket_capacity(bucket) <= k || self.unproductive >= UNPRODUCTIVE_LOOKUPS)
+        });
+        let bucket = (first..sparse).find(|&bucket| table.has_room(bucket))?;
+        if self.bucket.replace(bucket) != Some(bucket) {
             self.unproductive = 0;
         }
-        (self.bucket, self.contacts_before) = (Some(bucket), contacts);
+        self.contacts_before = table.bucket_len(bucket);
+        Some(bucket)
     }
 }
 

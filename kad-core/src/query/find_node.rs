@@ -1,63 +1,45 @@
-//! Looking up a node: the contacts nearest to its id, and its peer record, which they store.
+//! Looking up the contacts nearest to a key, and the peer record that they store for a node.
 
-use core::cmp::Ordering;
+use alloc::vec::Vec;
 
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
-use crate::{
-    Address, Contact, Duration, Event, Found, Key, Kind, Request, Response, StoreReply, Want, outcome,
-};
+use crate::task::{Hints, InvalidResponse, LocalOp, QueryAction, QueryEnd, QueryTask, record_query};
+use crate::{Address, Contact, Event, Key, Kind, Request, Response, StoreOp, StoreReply, outcome};
 
-/// A lookup of contacts, and of the peer record of the target if that is wanted.
-#[derive(Debug)]
+/// A lookup of contacts. The default is that of a bucket refresh.
+#[derive(Debug, Default)]
 pub(crate) struct FindNode {
-    peer_record: Option<PeerRecordSearch>,
+    search: Option<PeerRecordSearch>,
     /// Whether to wait for late responses of the nearest peers until they count as down.
     is_exact: bool,
 }
 
-/// The search for a peer record.
 #[derive(Debug)]
 struct PeerRecordSearch {
     target: Key,
-    own_store: OwnStore,
-    /// The newest version found.
-    peer_record: Option<Record>,
-}
-
-/// This node's store may hold the peer record too.
-#[derive(Debug, PartialEq, Eq)]
-enum OwnStore {
-    Unasked,
-    Asked,
-    Answered,
+    /// The local store may hold the peer record too.
+    local: LocalOp,
+    newest: Option<Record>,
 }
 
 impl FindNode {
-    /// Contacts for the routing table.
-    pub(crate) const fn for_maintenance() -> Self {
-        Self {
-            peer_record: None,
-            is_exact: false,
-        }
-    }
-
-    /// The k nearest contacts, one of which may only be busy.
+    /// Finds the k nearest contacts, even if one of them is busy.
     pub(crate) const fn exact() -> Self {
         Self {
-            peer_record: None,
+            search: None,
             is_exact: true,
         }
     }
 
-    /// The peer record of the target as well.
+    /// Finds the peer record of the target as well.
     pub(crate) const fn with_peer_record(target: Key) -> Self {
+        let (local, newest) = (LocalOp::NotStarted, None);
         Self {
-            peer_record: Some(PeerRecordSearch {
+            search: Some(PeerRecordSearch {
                 target,
-                own_store: OwnStore::Unasked,
-                peer_record: None,
+                local,
+                newest,
             }),
             is_exact: false,
         }
@@ -65,22 +47,22 @@ impl FindNode {
 }
 
 impl PeerRecordSearch {
-    /// Adds a version of the peer record. The newest one is kept.
-    fn add(&mut self, peer_record: Record) -> Result<(), InvalidResponse> {
-        if peer_record.key() != self.target || peer_record.kind() != Kind::Mutable {
+    fn add(&mut self, record: Record) -> Result<(), InvalidResponse> {
+        if record.key() != self.target || record.kind() != Kind::Mutable {
             return Err(InvalidResponse);
         }
-        let known = self.peer_record.as_ref();
-        if known.is_none_or(|known| precedence(peer_record.as_raw(), known.as_raw()) == Ordering::Greater) {
-            self.peer_record = Some(peer_record);
+        let known = self.newest.as_ref();
+        if known.is_none_or(|known| precedence(record.as_raw(), known.as_raw()).is_gt()) {
+            self.newest = Some(record);
         }
         Ok(())
     }
 
-    /// Whether it is known where the target is: it has answered, or its peer record was found.
-    fn has_found<A: Address>(&self, lookup: &Lookup<A>) -> bool {
-        self.own_store == OwnStore::Answered
-            && (self.peer_record.is_some() || lookup.has_answered(self.target.to_node_id()))
+    /// Whether the target has answered or its peer record was found, and only peers that may be dead are left.
+    fn is_done<A: Address>(&self, lookup: &Lookup<A>) -> bool {
+        self.local == LocalOp::Done
+            && (self.newest.is_some() || lookup.has_answered(self.target.to_node_id()))
+            && lookup.waits_for_slow_peers_only()
     }
 }
 
@@ -89,98 +71,65 @@ impl<A: Address> QueryTask<A> for FindNode {
         let Some(lookup) = lookup else {
             return QueryAction::Finish;
         };
-        if let Some(search) = &mut self.peer_record
-            && search.own_store == OwnStore::Unasked
+        if let Some(search) = &mut self.search
+            && search.local == LocalOp::NotStarted
         {
-            search.own_store = OwnStore::Asked;
-            return QueryAction::Get(peer_record_query(search.target));
+            search.local = LocalOp::Pending;
+            let query = record_query(search.target, Kind::Mutable);
+            return QueryAction::Store(StoreOp::Get { query });
         }
-        let search = self.peer_record.as_ref();
+        let search = self.search.as_ref();
         match lookup.next() {
             Step::Ask(contact) => {
                 let (target, peer_record) = (lookup.target(), search.is_some());
                 QueryAction::Ask(contact, Request::FindNode { target, peer_record })
             }
-            // The search does not wait for peers that may be dead.
-            Step::Wait
-                if lookup.waits_for_slow_peers_only()
-                    && search.is_some_and(|search| search.has_found(lookup)) =>
-            {
-                QueryAction::Finish
-            }
-            Step::Wait => QueryAction::Wait,
-            Step::Done if search.is_some_and(|search| search.own_store == OwnStore::Asked) => {
-                QueryAction::Wait
-            }
+            Step::Wait => QueryAction::finish_if(search.is_some_and(|search| search.is_done(lookup))),
             Step::Done if self.is_exact && lookup.is_answer_overdue() => QueryAction::Wait,
-            Step::Done => QueryAction::Finish,
+            Step::Done => QueryAction::finish_if(search.is_none_or(|search| search.local == LocalOp::Done)),
         }
     }
 
-    fn on_response(
-        &mut self,
-        _: &Contact<A>,
-        response: Response<A>,
-        _: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
         let Response::Nodes { closer, peer_record } = response else {
             return Err(InvalidResponse);
         };
-        if let Some(peer_record) = peer_record {
-            self.peer_record
-                .as_mut()
-                .ok_or(InvalidResponse)?
-                .add(peer_record)?;
+        if let Some(record) = peer_record {
+            self.search.as_mut().ok_or(InvalidResponse)?.add(record)?;
         }
         Ok(closer.into())
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        let Some(search) = &mut self.peer_record else {
-            return;
-        };
-        search.own_store = OwnStore::Answered;
-        if let StoreReply::Found { found, .. } = reply {
-            for found in found {
-                if let Found::Record(peer_record) = found {
-                    // A record that does not fit would be a bug of the driver, and is ignored.
-                    let _ = search.add(peer_record);
-                }
+        if let Some(search) = &mut self.search {
+            search.local = LocalOp::Done;
+            for record in reply.into_records() {
+                // A record that does not match would be a bug of the driver, and is ignored.
+                let _ = search.add(record);
             }
         }
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let closest: alloc::vec::Vec<_> = lookup.into_iter().flat_map(Lookup::results).collect();
-        let has_answer = !closest.is_empty();
-        Some(match &self.peer_record {
-            None => Event::Closest(end.with(has_answer.then_some(outcome::Closest(closest)))),
+        let closest: Vec<_> = lookup.into_iter().flat_map(Lookup::results).collect();
+        let has_result = !closest.is_empty();
+        Some(match &self.search {
+            None => Event::Closest(end.with(has_result.then_some(outcome::Closest(closest)))),
             Some(search) => {
-                let peer_record = search.peer_record.clone();
-                let has_answer = has_answer || peer_record.is_some();
-                Event::Located(end.with(has_answer.then_some(outcome::Located { closest, peer_record })))
+                let peer_record = search.newest.clone();
+                let has_result = has_result || peer_record.is_some();
+                Event::Located(end.with(has_result.then_some(outcome::Located { closest, peer_record })))
             }
         })
     }
 }
 
-/// The question to a store for the peer record of a node.
-pub(crate) const fn peer_record_query(target: Key) -> crate::FindValue {
-    crate::FindValue {
-        key: target,
-        kind: Kind::Mutable,
-        min_seq: 0,
-        after: None,
-        want: Want::Record,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use super::*;
-    use crate::{Announcement, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules, UnixTime};
+    use crate::{
+        Announcement, Duration, Keypair, MutableVersion, NetworkId, NodeId, Parameters, Rules, UnixTime,
+    };
 
     const NOW: UnixTime = UnixTime::from_secs(1_800_000_000);
 
@@ -218,7 +167,7 @@ mod tests {
                 closer: Vec::new(),
                 peer_record,
             };
-            task.on_response(&peer, response, Duration::ZERO).map(|_| ())
+            task.on_response(&peer, response).map(|_| ())
         };
         let mut task = FindNode::with_peer_record(target);
         for wrong in [
@@ -228,11 +177,7 @@ mod tests {
         ] {
             assert_eq!(answer(&mut task, wrong), Err(InvalidResponse));
         }
-        let found = |task: &FindNode| {
-            task.peer_record
-                .as_ref()
-                .and_then(|search| search.peer_record.clone())
-        };
+        let found = |task: &FindNode| task.search.as_ref().and_then(|search| search.newest.clone());
         assert_eq!(found(&task), None);
         let right = peer_record(&owner, b"", 1);
         assert_eq!(answer(&mut task, right.clone()), Ok(()));

@@ -2,18 +2,17 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 
 use crate::density::Region;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
-use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
+use crate::task::{Hints, InvalidResponse, LocalOp, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Duration, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request,
-    Response, Source, StoreReply, Want, outcome,
+    Address, Contact, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request, Response,
+    Source, StoreOp, StoreReply, Want, outcome,
 };
 
-/// The most holders that a read remembers; a census of the k nearest and of those that were asked on the way fits.
+/// The most holders that a read reports; a census of the k nearest and of those that were asked on the way fits.
 const MAX_HOLDERS: usize = 128;
 
 /// The most further pages of providers that one holder is asked for.
@@ -34,7 +33,7 @@ pub(crate) struct FindValueTask<A> {
     read: Read,
     /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
     me: Option<NodeId>,
-    local: Local,
+    local: LocalOp,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
     /// Holders that have more providers, and the next page of each.
@@ -50,18 +49,10 @@ pub(crate) struct FindValueTask<A> {
 /// A further page of a holder's providers.
 #[derive(Debug, Clone, Copy)]
 struct Page {
-    /// The provider behind which it begins.
+    /// The provider after which it begins.
     after: NodeId,
     /// 1 for the page after the first answer.
     number: usize,
-}
-
-/// The state of this node's store, which is read first.
-#[derive(Debug, PartialEq, Eq)]
-enum Local {
-    Unasked,
-    Asked,
-    Answered,
 }
 
 impl<A: Address> FindValueTask<A> {
@@ -70,7 +61,7 @@ impl<A: Address> FindValueTask<A> {
             request,
             read,
             me: None,
-            local: Local::Unasked,
+            local: LocalOp::NotStarted,
             records: Vec::new(),
             holders: Vec::new(),
             pages: Vec::new(),
@@ -94,15 +85,8 @@ impl<A: Address> FindValueTask<A> {
                 self.asked.push(contact.id);
                 QueryAction::Ask(contact, Request::FindValue(self.request))
             }
-            None if idle => self.probe_next_part(),
+            None if idle => QueryAction::probe_next_part(&mut self.region),
             Some(_) | None => QueryAction::Wait,
-        }
-    }
-
-    fn probe_next_part(&mut self) -> QueryAction<A> {
-        match self.region.next_part() {
-            Some(bucket) => QueryAction::ProbeRegion { bucket },
-            None => QueryAction::Finish,
         }
     }
 
@@ -131,47 +115,35 @@ impl<A: Address> FindValueTask<A> {
             Read::First => !self.records.is_empty(),
             // Writes reach the k nearest, so only these reliably have the newest version.
             Read::Quorum(holders) => {
-                let id = |holder: &Holder<A>| {
-                    holder
-                        .contact
-                        .as_ref()
-                        .map_or(self.me, |contact| Some(contact.id))
-                };
-                let nearest = self.holders.iter().filter_map(id);
+                let nearest = self
+                    .holders
+                    .iter()
+                    .filter_map(|holder| peer_id(holder).or(self.me));
                 nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
             }
             Read::Gather(_) => {
-                let sources = self
-                    .holders
-                    .iter()
-                    .map(|holder| holder.contact.as_ref().map(Source::of));
-                self.has_enough_providers() && sources.collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
+                let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);
+                self.has_enough_providers()
+                    && self.holders.iter().map(source).collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
             }
             Read::Census => false,
         }
     }
 
-    /// Takes the records of a holder; `None` is this node's store.
+    /// Takes the records of a holder; `None` is the local store.
     pub(super) fn on_values(
         &mut self,
         from: Option<&Contact<A>>,
         found: Vec<Found>,
         next: Option<NodeId>,
     ) -> Result<(), InvalidResponse> {
-        let fits = |found: &Found| match found {
-            Found::Record(record) => {
-                self.request.want == Want::Record
-                    && record.key() == self.request.key
-                    && record.kind() == self.request.kind
-            }
-            Found::Digest { .. } => self.request.want == Want::Digest,
+        let FindValue { key, kind, want, .. } = self.request;
+        let matches = |found: &Found| match found {
+            Found::Record(record) => want == Want::Record && record.key() == key && record.kind() == kind,
+            Found::Digest { .. } => want == Want::Digest,
         };
-        let many = if self.request.kind == Kind::Provider {
-            MAX_RECORDS
-        } else {
-            1
-        };
-        if found.len() > many || !found.iter().all(fits) {
+        let limit = if kind == Kind::Provider { MAX_RECORDS } else { 1 };
+        if found.len() > limit || !found.iter().all(matches) {
             return Err(InvalidResponse);
         }
         let is_empty = found.is_empty();
@@ -201,7 +173,7 @@ impl<A: Address> FindValueTask<A> {
         if let Some(next) = next
             && (is_empty || last.is_some())
             && self.has_next_page(page, last, next)
-            && self.request.kind == Kind::Provider
+            && kind == Kind::Provider
             && number <= MAX_PAGES
         {
             self.pages.push((from.clone(), Page { after: next, number }));
@@ -224,8 +196,10 @@ impl<A: Address> FindValueTask<A> {
     }
 
     fn add_holder(&mut self, holder: Holder<A>) {
-        let id = |holder: &Holder<A>| holder.contact.as_ref().map(|contact| contact.id);
-        let known = self.holders.iter().any(|held| id(held) == id(&holder));
+        let known = self
+            .holders
+            .iter()
+            .any(|other| peer_id(other) == peer_id(&holder));
         if !known && self.holders.len() < MAX_HOLDERS {
             self.holders.push(holder);
         }
@@ -233,11 +207,11 @@ impl<A: Address> FindValueTask<A> {
 
     fn add_record(&mut self, record: Record) {
         let slot = record.slot();
-        let room = self.records.len() < MAX_PROVIDERS + PROVIDER_SOURCES * MAX_RECORDS;
+        let has_capacity = self.records.len() < MAX_PROVIDERS + PROVIDER_SOURCES * MAX_RECORDS;
         match self.records.iter_mut().find(|held| held.slot() == slot) {
-            Some(held) if precedence(record.as_raw(), held.as_raw()) == Ordering::Greater => *held = record,
+            Some(held) if precedence(record.as_raw(), held.as_raw()).is_gt() => *held = record,
             Some(_) => {}
-            None if room => self.records.push(record),
+            None if has_capacity => self.records.push(record),
             None => {}
         }
     }
@@ -258,6 +232,16 @@ impl<A: Address> FindValueTask<A> {
     pub(crate) fn newest(&self) -> Option<&Record> {
         self.records.first()
     }
+
+    /// The peer that reported the latest replica.
+    pub(super) fn last_holder(&self) -> Option<NodeId> {
+        peer_id(self.holders.last()?)
+    }
+}
+
+/// The id of a holder; `None` for this node.
+fn peer_id<A>(holder: &Holder<A>) -> Option<NodeId> {
+    holder.contact.as_ref().map(|contact| contact.id)
 }
 
 impl<A: Address> QueryTask<A> for FindValueTask<A> {
@@ -266,12 +250,12 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Finish;
         };
         match self.local {
-            Local::Unasked => {
-                self.local = Local::Asked;
-                return QueryAction::Get(self.request);
+            LocalOp::NotStarted => {
+                self.local = LocalOp::Pending;
+                return QueryAction::Store(StoreOp::Get { query: self.request });
             }
-            Local::Asked => return QueryAction::Wait,
-            Local::Answered => {}
+            LocalOp::Pending => return QueryAction::Wait,
+            LocalOp::Done => {}
         }
         if self.has_enough_holders(lookup) {
             return QueryAction::Finish;
@@ -280,13 +264,9 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             && let Some((holder, page)) = self.pages.pop()
         {
             self.reading.push((holder.id, page));
-            return QueryAction::Ask(
-                holder,
-                Request::FindValue(FindValue {
-                    after: Some(page.after),
-                    ..self.request
-                }),
-            );
+            let mut request = self.request;
+            request.after = Some(page.after);
+            return QueryAction::Ask(holder, Request::FindValue(request));
         }
         match lookup.next() {
             Step::Ask(contact) if self.region.is_probing() => QueryAction::find_node(contact, lookup),
@@ -296,30 +276,21 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
             Step::Done if idle && self.read != Read::Census && self.region.has_clustered_results(lookup) => {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
-                self.probe_next_part()
+                QueryAction::probe_next_part(&mut self.region)
             }
-            Step::Done if idle => QueryAction::Finish,
-            Step::Wait | Step::Done => QueryAction::Wait,
+            Step::Done => QueryAction::finish_if(idle),
+            Step::Wait => QueryAction::Wait,
         }
     }
 
-    fn on_response(
-        &mut self,
-        from: &Contact<A>,
-        response: Response<A>,
-        _: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Values { found, next, closer } => {
                 self.on_values(Some(from), found, next)?;
                 Ok(closer.into())
             }
-            // In a part of the region contacts are asked for, and then the value.
-            Response::Nodes {
-                closer,
-                peer_record: None,
-            } => Ok(closer.into()),
-            _ => Err(InvalidResponse),
+            // The lookup of a part of the region sends FIND_NODE.
+            other => Hints::from_nodes(other),
         }
     }
 
@@ -335,19 +306,11 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        self.local = Local::Answered;
+        self.local = LocalOp::Done;
         if let StoreReply::Found { found, .. } = reply {
-            // Records that do not fit would be a bug of the driver, and are ignored.
+            // Records that do not match would be a bug of the driver, and are ignored.
             let _ = self.on_values(None, found, None);
         }
-    }
-
-    fn last_holder(&self) -> Option<NodeId> {
-        self.holders.last()?.contact.as_ref().map(|contact| contact.id)
-    }
-
-    fn region(&self) -> Option<&Region> {
-        Some(&self.region)
     }
 
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {

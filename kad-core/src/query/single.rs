@@ -1,77 +1,66 @@
-//! One request to one contact: a PING, or the contacts that it knows near a key.
+//! One request to one contact: a PING, or a FIND_NODE.
 
 use alloc::vec::Vec;
 
 use crate::lookup::Lookup;
 use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
-use crate::{Address, Contact, Duration, Event, MAX_CLOSER, QueryError, Request, Response, outcome};
+use crate::{Address, Contact, Event, Key, MAX_CLOSER, NodeId, Request, Response, outcome};
 
 /// A request that no other peer can answer.
 #[derive(Debug)]
 pub(crate) struct SingleRequest<A> {
-    contact: Contact<A>,
-    is_ping: bool,
-    /// Until it is sent.
-    request: Option<Request>,
-    response: Option<(Response<A>, Duration)>,
-    /// Why there is no response.
-    pub(super) error: QueryError,
+    /// The peer, until the request is sent.
+    to: Option<Contact<A>>,
+    request: Request,
+    response: Option<Response<A>>,
 }
 
 impl<A> SingleRequest<A> {
-    pub(crate) const fn new(contact: Contact<A>, request: Request) -> Self {
+    pub(crate) const fn ping(contact: Contact<A>) -> Self {
         Self {
-            contact,
-            is_ping: matches!(request, Request::Ping),
-            request: Some(request),
+            to: Some(contact),
+            request: Request::Ping,
             response: None,
-            error: QueryError::Unanswered,
         }
     }
 
-    /// The same where the contact is this node itself.
-    pub(crate) fn never_sent(self) -> Self {
-        let (request, error) = (None, QueryError::NotAsked);
+    /// Nothing is sent if the contact is the `local` node.
+    pub(crate) fn find_node(local: NodeId, contact: Contact<A>, target: Key) -> Self {
+        let peer_record = false;
         Self {
-            request,
-            error,
-            ..self
+            to: (contact.id != local).then_some(contact),
+            request: Request::FindNode { target, peer_record },
+            response: None,
         }
     }
 }
 
 impl<A: Address> QueryTask<A> for SingleRequest<A> {
     fn next(&mut self, _: Option<&mut Lookup<A>>, idle: bool) -> QueryAction<A> {
-        match self.request.take() {
-            Some(request) => QueryAction::Ask(self.contact.clone(), request),
-            None if idle => QueryAction::Finish,
-            None => QueryAction::Wait,
+        match self.to.take() {
+            Some(contact) => QueryAction::Ask(contact, self.request.clone()),
+            None => QueryAction::finish_if(idle),
         }
     }
 
-    fn on_response(
-        &mut self,
-        _: &Contact<A>,
-        response: Response<A>,
-        took: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
-        self.response = Some((response, took));
+    fn on_response(&mut self, _: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+        self.response = Some(response);
         Ok(Vec::new().into())
     }
 
-    /// Unlike a lookup, it also returns contacts that this node found dead: the caller wants to know what the peer
-    /// believes.
+    /// Unlike a lookup, it also returns contacts that this node found dead, as the caller examines the peer's table.
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         Some(match self.response.clone() {
-            Some((Response::Pong { unix, observed }, _)) => {
+            Some(Response::Pong { unix, observed }) => {
                 let took = end.stats.took;
                 Event::Pong(end.with(Some(outcome::Pong { unix, observed, took })))
             }
-            Some((Response::Nodes { mut closer, .. }, took)) => {
+            Some(Response::Nodes { mut closer, .. }) => {
                 closer.truncate(MAX_CLOSER);
+                let took = end.rtt;
                 Event::Contacts(end.with(Some(outcome::Contacts { closer, took })))
             }
-            _ if self.is_ping => Event::Pong(end.with(None)),
+            _ if self.request == Request::Ping => Event::Pong(end.with(None)),
             _ => Event::Contacts(end.with(None)),
         })
     }

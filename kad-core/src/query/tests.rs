@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::density::Region;
 use crate::lookup::{LookupConfig, Seed};
 use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
@@ -14,7 +15,7 @@ use crate::{
     Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
     Want,
 };
-use crate::{FindValue, Outcome, Request, outcome};
+use crate::{FindValue, Outcome, Request, StoreOp, outcome};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
@@ -49,7 +50,11 @@ impl World {
         let honest: Vec<_> = (1..NODES)
             .map(|_| NodeId::from_limbs([(); 4].map(|()| rng.next_u64())))
             .collect();
-        let nearest = honest.iter().map(|id| id.distance(key)).min().expect("somebody");
+        let nearest = honest
+            .iter()
+            .map(|id| id.distance(key))
+            .min()
+            .expect("there are honest nodes");
         // Nearer than every honest node, those that are made up nearest of all.
         let mut ground = |count: usize, bits: u32| -> Vec<NodeId> {
             let bucket = nearest.leading_zeros() + bits;
@@ -105,17 +110,8 @@ impl World {
     }
 
     fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Activity, Result<T, QueryError>) {
-        let mut query = Query {
-            id: Some(QueryId(1)),
-            is_reported: false,
-            started: Instant::ZERO,
-            progress: Instant::ZERO,
-            transfer_times: TransferTimes::default(),
-            stats: QueryStats::default(),
-            requests: Vec::new(),
-            lookup: Some(self.lookup(self.key())),
-            task,
-        };
+        let lookup = self.lookup(self.key());
+        let mut query = Query::new(Some(QueryId(1)), task, Some(lookup), Instant::ZERO);
         let (mut activity, mut in_flight) = (Activity::default(), VecDeque::new());
         loop {
             match query.next() {
@@ -125,18 +121,14 @@ impl World {
                     query.requests.push(handle);
                     in_flight.push_back((handle, contact, request));
                 }
-                QueryAction::Get(_) => query.on_store_reply(StoreReply::Found {
+                QueryAction::Store(StoreOp::Get { .. }) => query.on_store_reply(StoreReply::Found {
                     found: Vec::new(),
                     next: None,
                 }),
-                QueryAction::ProbeRegion { bucket } => {
+                QueryAction::ProbeRegion(region) => {
                     activity.parts += 1;
-                    let radius = query.region().expect("it is for a key").radius();
-                    let mut distance = self.rng.distance_in_bucket(bucket);
-                    while distance > radius {
-                        distance = self.rng.distance_in_bucket(bucket);
-                    }
-                    query.lookup = Some(self.lookup(self.key().at(distance)));
+                    let target = region.random_target(&mut self.rng);
+                    query.lookup = Some(self.lookup(target));
                 }
                 QueryAction::Wait => {
                     let (handle, contact, request) = in_flight.pop_front().expect("something to wait for");
@@ -145,9 +137,7 @@ impl World {
                         activity.stores.push(contact.id);
                     }
                     match self.answer(contact.id, request) {
-                        Some(response) => query
-                            .on_response(&contact, response, Duration::ZERO, |_| true)
-                            .expect("it fits"),
+                        Some(response) => query.on_response(&contact, response, |_| true).expect("it fits"),
                         None => query.on_failure(contact.id),
                     }
                 }
@@ -161,7 +151,7 @@ impl World {
                 | QueryAction::AnnounceJoined
                 | QueryAction::NextBucket
                 | QueryAction::FindRegion(_) => {
-                    unreachable!("neither joins nor keeps nor compares nor stores many")
+                    unreachable!("only reads and writes of one record are tested")
                 }
             }
         }
@@ -201,7 +191,6 @@ impl World {
     }
 
     fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
-        let region = Region::new(self.key(), K, network_size);
         let role = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             k: K,
@@ -211,7 +200,7 @@ impl World {
             offer_threshold: usize::MAX,
             quorum: K,
         };
-        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX, region);
+        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX);
         self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 
@@ -284,6 +273,6 @@ proptest! {
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
         let (census, _) = world.get(Read::Census, Some(World::network_size()));
-        prop_assert_eq!(census.parts, 0, "a census asks the nearest and nobody else");
+        prop_assert_eq!(census.parts, 0, "a census asks the nearest and no others");
     }
 }

@@ -1,10 +1,10 @@
-//! Finds the peers that delay a query which moves many records.
+//! Detects stragglers: the peers that delay a bulk transfer.
 
 use alloc::collections::VecDeque;
 
 use crate::{Duration, Instant};
 
-/// Responses that are remembered.
+/// Responses that are stored; the oldest is dropped.
 const MAX_TRANSFER_TIMES: usize = 32;
 
 /// Responses to later requests that show how long a peer may take.
@@ -16,9 +16,9 @@ const STRAGGLER_FACTOR: u32 = 10;
 /// No peer is slow before this time: its disk may have been busy.
 const STRAGGLER_MIN_DELAY: Duration = Duration::from_secs(1);
 
-/// How long peers took lately to take or give records: when each request was sent, and its response time.
+/// The latest transfers of records: when each request was sent, and its response time.
 #[derive(Debug, Default)]
-pub(crate) struct TransferTimes(VecDeque<(Instant, Duration)>);
+pub(super) struct TransferTimes(VecDeque<(Instant, Duration)>);
 
 impl TransferTimes {
     pub(super) fn add(&mut self, sent: Instant, took: Duration) {

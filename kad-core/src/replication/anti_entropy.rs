@@ -15,14 +15,15 @@
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::mem;
 
 use crate::lookup::Lookup;
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::summary::{MAX_COMPARED, MAX_LISTED};
 use crate::task::{Hints, InvalidResponse, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Difference, Duration, Event, Fingerprint, Instant, NodeId, Record, Request, Response,
-    Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,
+    Address, Contact, Difference, Duration, Event, Fingerprint, Instant, MAX_RECORD, NodeId, Record, Request,
+    Response, Segment, StoreEntry, StoreOp, StoreReply, Verdict, outcome,
 };
 
 /// Parts that wait to be compared; further ones are compared next time. A peer may claim that all parts differ.
@@ -52,7 +53,7 @@ pub(crate) type Assignment<A> = (Contact<A>, Vec<Segment>);
 #[derive(Debug)]
 pub(crate) struct AntiEntropy<A> {
     direction: Direction,
-    /// Remaining rounds of visits. Each round compares all parts; after one without differences, no further one is
+    /// Remaining rounds of sessions. Each round compares all parts; after one without differences, no further one is
     /// needed.
     rounds: VecDeque<VecDeque<Assignment<A>>>,
     /// Whether all rounds are needed in any case.
@@ -63,15 +64,15 @@ pub(crate) struct AntiEntropy<A> {
     transferred_before: u64,
     /// Whether a peer has the same records as this node in some part.
     confirmed: bool,
-    /// Visits under way, at most [`MAX_SESSIONS`].
+    /// Sessions under way, at most [`MAX_SESSIONS`].
     sessions: Vec<Session<A>>,
-    /// The visit that this node's store is working for.
+    /// The session that the local store is working for.
     storing: Option<NodeId>,
     /// Records that were transferred.
     transferred: u64,
 }
 
-/// A visit under way.
+/// The comparison with one peer.
 #[derive(Debug)]
 struct Session<A> {
     peer: Contact<A>,
@@ -105,13 +106,13 @@ struct Listed {
 enum State {
     /// No request or store operation is in progress.
     Idle,
-    /// This node's store computes the fingerprints of these parts.
+    /// The local store computes the fingerprints of these parts.
     Summarizing(Vec<(Segment, Option<Fingerprint>)>),
     /// These fingerprints are sent next.
     Summarized(Vec<(Segment, Fingerprint)>),
     /// The peer compares these parts.
     Comparing(Vec<Segment>),
-    /// This node's store looks for records that are missing here, or at the peer.
+    /// The local store looks for records that are missing here, or at the peer.
     Searching(Listed),
     /// These records are fetched next.
     ReadyToFetch(Segment, Vec<u128>),
@@ -119,13 +120,12 @@ enum State {
     Fetching(Fetching),
     /// The peer has sent these records.
     Fetched(Fetching, Vec<Record>),
-    /// This node's store writes them.
+    /// The local store writes them.
     Writing(Fetching),
     /// These records are sent to the peer next; whether there are more in this part.
     ReadyToSend(Listed, Vec<Record>, bool),
     /// The peer was sent records.
     Sending(Listed, bool),
-    /// The visit has ended.
     Done,
 }
 
@@ -192,8 +192,8 @@ impl<A: Clone> AntiEntropy<A> {
             if self.rounds.is_empty() && self.transferred == 0 {
                 self.rounds.extend(self.spare.pop_front());
             }
-            if let Some(session) = self.rounds.front_mut()?.pop_front() {
-                return Some(session);
+            if let Some(assignment) = self.rounds.front_mut()?.pop_front() {
+                return Some(assignment);
             }
             let is_settled = self.confirmed || !self.sessions.is_empty();
             if !self.is_thorough && self.transferred == self.transferred_before && is_settled {
@@ -204,12 +204,12 @@ impl<A: Clone> AntiEntropy<A> {
         }
     }
 
-    /// The next action of a visit; `None` if it waits or has ended.
+    /// The next action of a session; `None` if it waits or has ended.
     fn advance(&mut self, index: usize) -> Option<QueryAction<A>> {
         let (direction, is_free) = (self.direction, self.storing.is_none());
         loop {
             let session = &mut self.sessions[index];
-            match core::mem::replace(&mut session.state, State::Idle) {
+            match mem::replace(&mut session.state, State::Idle) {
                 State::Idle if session.is_idle => session.state = State::Done,
                 State::Idle if !is_free => return None,
                 State::Idle => match session.begin(direction) {
@@ -254,12 +254,8 @@ impl<A: Clone> AntiEntropy<A> {
 
     /// Splits the records that this node lacks into those to ask a peer for now, and the rest.
     fn choose(&self, index: usize, marks: Vec<u128>) -> (Vec<u128>, Vec<u128>) {
-        let others = self
-            .sessions
-            .iter()
-            .enumerate()
-            .filter(|&(other, _)| other != index);
-        let incoming: Vec<&[u128]> = others.filter_map(|(_, session)| session.incoming()).collect();
+        // The session itself has no request in flight.
+        let incoming: Vec<&[u128]> = self.sessions.iter().filter_map(Session::incoming).collect();
         let is_incoming = |mark: &u128| incoming.iter().any(|marks| marks.binary_search(mark).is_ok());
         let mut capacity = self.sessions[index].fetch_size;
         marks.into_iter().partition(|mark| {
@@ -267,94 +263,6 @@ impl<A: Clone> AntiEntropy<A> {
             capacity -= usize::from(is_asked);
             is_asked
         })
-    }
-
-    /// The visit to a peer that has a request in flight.
-    fn asked(&mut self, id: NodeId) -> Option<&mut Session<A>> {
-        self.sessions.iter_mut().find(|session| {
-            let waits = matches!(
-                session.state,
-                State::Comparing(_) | State::Fetching(..) | State::Sending(..)
-            );
-            waits && session.peer.id == id
-        })
-    }
-
-    /// The peer has compared.
-    pub(super) fn on_compared(&mut self, from: NodeId, differences: Vec<Difference>) {
-        let Some(session) = self.asked(from) else { return };
-        let State::Comparing(segments) = core::mem::replace(&mut session.state, State::Done) else {
-            return;
-        };
-        session.state = State::Idle;
-        let confirmed = differences.contains(&Difference::Same);
-        for (segment, difference) in segments.into_iter().zip(differences) {
-            match difference {
-                Difference::Same => {}
-                Difference::Listed(marks) => session.listed.push(Listed::new(segment, marks)),
-                Difference::Parts(theirs) => {
-                    let parts = segment.parts().into_iter().flatten().zip(theirs.map(Some));
-                    let capacity = MAX_UNCOMPARED.saturating_sub(session.uncompared.len());
-                    session.uncompared.extend(parts.take(capacity));
-                }
-            }
-        }
-        self.confirmed |= confirmed;
-    }
-
-    /// The peer has sent records. Only those that it was asked for count; missing ones are requested again, unless all
-    /// are missing.
-    pub(super) fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {
-        let Some(session) = self.asked(from) else { return };
-        let State::Fetching(mut fetching) = core::mem::replace(&mut session.state, State::Done) else {
-            return;
-        };
-        let mut wanted = Vec::new();
-        let mut missing = fetching.asked.clone();
-        for record in records {
-            let mark = record.as_raw().mark();
-            if fetching.segment.contains(&record)
-                && let Ok(index) = missing.binary_search(&mark)
-            {
-                missing.remove(index);
-                wanted.push(record);
-            }
-        }
-        session.state = State::Idle;
-        if wanted.is_empty() {
-            return;
-        }
-        session.fetch_size = match missing.is_empty() {
-            true => 2 * session.fetch_size,
-            false => 2 * wanted.len(),
-        }
-        .min(MAX_RECORDS);
-        fetching.asked.retain(|mark| missing.binary_search(mark).is_err());
-        fetching.rest.extend(missing);
-        fetching.rest.sort_unstable();
-        session.state = State::Fetched(fetching, wanted);
-    }
-
-    /// The peer has answered a STORE. It is sent further records even if it refused some. Records beyond the length of
-    /// a list are found when the part is compared once more, if the peer has stored any.
-    pub(super) fn on_verdicts(&mut self, from: NodeId, verdicts: &[Verdict]) {
-        let Some(session) = self.asked(from) else { return };
-        let State::Sending(mut part, more) = core::mem::replace(&mut session.state, State::Done) else {
-            return;
-        };
-        session.state = State::Idle;
-        let accepted = verdicts
-            .iter()
-            .filter(|&&verdict| verdict == Verdict::Stored)
-            .count();
-        part.accepted += accepted;
-        session.count_transferred(accepted);
-        if more && part.offered < MAX_LISTED {
-            session.listed.push(part);
-        } else if part.accepted > 0 && part.marks.len() >= MAX_LISTED {
-            session.uncompared.push((part.segment, None));
-        }
-        self.transferred += accepted as u64;
     }
 }
 
@@ -368,42 +276,39 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
             }
             self.sessions
                 .retain(|session| !matches!(session.state, State::Done));
-            let capacity = self.sessions.len() < MAX_SESSIONS;
-            match capacity.then(|| self.next_assignment()).flatten() {
-                Some((peer, segments)) => self.sessions.push(Session {
-                    peer,
-                    requests: 0,
-                    uncompared: segments.into_iter().map(|segment| (segment, None)).collect(),
-                    listed: Vec::new(),
-                    fetch_size: MAX_RECORDS,
-                    idle_since: None,
-                    is_idle: false,
-                    state: State::Idle,
-                }),
-                None if self.sessions.is_empty() => return QueryAction::Finish,
-                None => return QueryAction::Wait,
+            let may_start = self.sessions.len() < MAX_SESSIONS;
+            match may_start.then(|| self.next_assignment()).flatten() {
+                Some(assignment) => self.sessions.push(Session::new(assignment)),
+                None => return QueryAction::finish_if(self.sessions.is_empty()),
             }
         }
     }
 
-    fn on_response(
-        &mut self,
-        from: &Contact<A>,
-        response: Response<A>,
-        _: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
-        match response {
-            Response::Compared { differences } => self.on_compared(from.id, differences),
-            Response::Fetched { records } => self.on_fetched(from.id, records),
-            Response::Stored { verdicts, .. } => self.on_verdicts(from.id, &verdicts),
-            _ => return Err(InvalidResponse),
+    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+        if let Some(session) = Session::awaiting(&mut self.sessions, from.id) {
+            match (mem::replace(&mut session.state, State::Idle), response) {
+                (State::Comparing(segments), Response::Compared { differences }) => {
+                    self.confirmed |= differences.contains(&Difference::Same);
+                    session.on_compared(segments, differences);
+                }
+                (State::Fetching(fetching), Response::Fetched { records }) => {
+                    session.on_fetched(fetching, records);
+                }
+                (State::Sending(part, more), Response::Stored { verdicts, .. }) => {
+                    let accepted = count(&verdicts, Verdict::Stored);
+                    self.transferred += accepted as u64;
+                    session.on_accepted(part, more, accepted);
+                }
+                // The response is from an earlier session with the same peer.
+                _ => session.state = State::Done,
+            }
         }
         Ok(Vec::new().into())
     }
 
-    /// The visit has ended. The request may be to one that was left before.
+    /// The session ends. The request may be from one that has ended before.
     fn on_failure(&mut self, id: NodeId) -> bool {
-        if let Some(session) = self.asked(id) {
+        if let Some(session) = Session::awaiting(&mut self.sessions, id) {
             session.state = State::Done;
         }
         false
@@ -411,24 +316,22 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
 
     fn on_store_reply(&mut self, reply: StoreReply) {
         let (direction, id) = (self.direction, self.storing.take());
-        let session = self
-            .sessions
-            .iter_mut()
-            .find(|session| Some(session.peer.id) == id);
-        let Some(session) = session else { return };
-        session.state = match (core::mem::replace(&mut session.state, State::Idle), reply) {
+        let mut sessions = self.sessions.iter_mut();
+        let Some(session) = sessions.find(|session| Some(session.peer.id) == id) else {
+            return;
+        };
+        session.state = match (mem::replace(&mut session.state, State::Idle), reply) {
             (State::Summarizing(parts), StoreReply::Summaries(own)) => {
-                // An empty part has nothing to transfer.
-                let sender = |theirs: Option<Fingerprint>, own| match direction {
-                    Direction::Pull => theirs,
-                    Direction::Push => Some(own),
-                };
-                let differs = |theirs: Option<Fingerprint>, own| {
-                    theirs != Some(own) && sender(theirs, own).is_none_or(|there| there.count > 0)
+                // A part is compared unless it is known to be the same, or empty at the sender.
+                let differs = |theirs: Option<Fingerprint>, own: Fingerprint| {
+                    theirs != Some(own)
+                        && match direction {
+                            Direction::Pull => theirs.is_none_or(|theirs| theirs.count > 0),
+                            Direction::Push => own.count > 0,
+                        }
                 };
                 let mut parts: Vec<_> = (parts.into_iter().zip(own))
-                    .filter(|&((_, theirs), own)| differs(theirs, own))
-                    .map(|((segment, _), own)| (segment, own))
+                    .filter_map(|((segment, theirs), own)| differs(theirs, own).then_some((segment, own)))
                     .collect();
                 parts.sort_unstable_by_key(|&(segment, _)| segment);
                 match parts.is_empty() {
@@ -443,15 +346,14 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
                 State::ReadyToSend(part, records, more)
             }
             (State::Writing(fetching), StoreReply::Put(verdicts)) => {
-                let count = |of| verdicts.iter().filter(|&&verdict| verdict == of).count();
-                let stored = count(Verdict::Stored);
+                let stored = count(&verdicts, Verdict::Stored);
                 self.transferred += stored as u64;
                 session.count_transferred(stored);
                 if !fetching.rest.is_empty() {
-                    // Other peers may have sent some of them, so this node's store checks again.
+                    // Other peers may have sent some of them, so the local store checks again.
                     session.listed.push(Listed::new(fetching.segment, fetching.rest));
                 }
-                match count(Verdict::Full) > stored {
+                match count(&verdicts, Verdict::Full) > stored {
                     // The store would refuse most other records of this peer as well.
                     true => State::Done,
                     false => State::Idle,
@@ -470,7 +372,83 @@ impl<A: Address> QueryTask<A> for AntiEntropy<A> {
 }
 
 impl<A: Clone> Session<A> {
-    /// What this node's store is asked next for the sake of this peer; `None` if nothing is left.
+    fn new((peer, segments): Assignment<A>) -> Self {
+        Self {
+            peer,
+            requests: 0,
+            uncompared: segments.into_iter().map(|segment| (segment, None)).collect(),
+            listed: Vec::new(),
+            fetch_size: MAX_RECORDS,
+            idle_since: None,
+            is_idle: false,
+            state: State::Idle,
+        }
+    }
+
+    /// The session that awaits a response of this peer.
+    fn awaiting(sessions: &mut [Self], id: NodeId) -> Option<&mut Self> {
+        let awaits = |state: &State| {
+            matches!(
+                state,
+                State::Comparing(_) | State::Fetching(_) | State::Sending(..)
+            )
+        };
+        let mut sessions = sessions.iter_mut();
+        sessions.find(|session| session.peer.id == id && awaits(&session.state))
+    }
+
+    fn on_compared(&mut self, segments: Vec<Segment>, differences: Vec<Difference>) {
+        for (segment, difference) in segments.into_iter().zip(differences) {
+            match difference {
+                Difference::Same => {}
+                Difference::Listed(marks) => self.listed.push(Listed::new(segment, marks)),
+                Difference::Parts(theirs) => {
+                    let parts = segment.parts().into_iter().flatten().zip(theirs.map(Some));
+                    let capacity = MAX_UNCOMPARED.saturating_sub(self.uncompared.len());
+                    self.uncompared.extend(parts.take(capacity));
+                }
+            }
+        }
+    }
+
+    /// Only records that the peer was asked for count. Missing ones are requested again, unless all are missing.
+    fn on_fetched(&mut self, mut fetching: Fetching, mut records: Vec<Record>) {
+        let mut missing = fetching.asked.clone();
+        records.retain(|record| match missing.binary_search(&record.as_raw().mark()) {
+            Ok(index) if fetching.segment.contains(record) => {
+                missing.remove(index);
+                true
+            }
+            _ => false,
+        });
+        if records.is_empty() {
+            return;
+        }
+        let fitted = if missing.is_empty() {
+            self.fetch_size
+        } else {
+            records.len()
+        };
+        self.fetch_size = (2 * fitted).min(MAX_RECORDS);
+        fetching.asked.retain(|mark| missing.binary_search(mark).is_err());
+        fetching.rest.extend(missing);
+        fetching.rest.sort_unstable();
+        self.state = State::Fetched(fetching, records);
+    }
+
+    /// The peer has answered a STORE. It is sent further records even if it refused some. Records beyond the length of
+    /// a list are found when the part is compared once more, if the peer has stored any.
+    fn on_accepted(&mut self, mut part: Listed, more: bool, accepted: usize) {
+        part.accepted += accepted;
+        self.count_transferred(accepted);
+        if more && part.offered < MAX_LISTED {
+            self.listed.push(part);
+        } else if part.accepted > 0 && part.marks.len() >= MAX_LISTED {
+            self.uncompared.push((part.segment, None));
+        }
+    }
+
+    /// The next operation of the local store for this session; `None` if nothing is left.
     fn begin(&mut self, direction: Direction) -> Option<StoreOp> {
         if let Some(part) = self.listed.pop() {
             let (segment, marks) = (part.segment, part.marks.clone());
@@ -494,7 +472,7 @@ impl<A: Clone> Session<A> {
         Some(StoreOp::Summarize { segments })
     }
 
-    /// The peer is asked a question; after too many it is left, and the last answer does not matter.
+    /// Sends a request. After too many the session ends, and the last response is ignored.
     fn ask(&mut self, state: State, request: Request) -> QueryAction<A> {
         self.requests += 1;
         self.state = match self.requests < MAX_SESSION_REQUESTS {
@@ -504,7 +482,7 @@ impl<A: Clone> Session<A> {
         QueryAction::Ask(self.peer.clone(), request)
     }
 
-    /// Notes how many records have moved.
+    /// Restarts the idle timeout if any record was transferred.
     const fn count_transferred(&mut self, records: usize) {
         if records > 0 {
             (self.idle_since, self.is_idle) = (None, false);
@@ -541,10 +519,11 @@ impl Listed {
     }
 }
 
-const _: () = assert!(
-    MAX_RECORD_BYTES >= crate::record::MAX_RECORD,
-    "a FETCH brings at least one"
-);
+fn count(verdicts: &[Verdict], wanted: Verdict) -> usize {
+    verdicts.iter().filter(|&&verdict| verdict == wanted).count()
+}
+
+const _: () = assert!(MAX_RECORD_BYTES >= MAX_RECORD, "a FETCH brings at least one");
 
 #[cfg(test)]
 mod tests;

@@ -2,7 +2,7 @@
 //!
 //! Keys with a common prefix have the same holders, so one lookup serves many records. Each record is assigned to the k
 //! nearest of the nodes that the lookup found, and each node is sent its records, one STORE at a time. If a node fails
-//! or refuses a record as not near, the next nearest takes its place. `replicas.rs` decides what a node is sent.
+//! or refuses a record as not near, the next nearest replaces it. `replicas.rs` decides what a node is sent.
 
 use alloc::vec::Vec;
 
@@ -71,8 +71,8 @@ pub(super) struct PlacedRecord<A> {
     /// The number of other nodes that should store it; 1 if no node is known, so that the record counts as not stored.
     wanted: usize,
     /// Whether this node is one of the k nearest.
-    pub(super) is_holder_locally: bool,
-    /// The verdict of this node's store.
+    pub(super) is_holder: bool,
+    /// The verdict of the local store.
     pub(super) stored: Option<Verdict>,
 }
 
@@ -83,13 +83,13 @@ pub(super) enum Progress {
     Unassigned,
     /// It is assigned to its nodes.
     Assigned,
-    /// This node's store has noted when it is due next.
-    Rescheduled,
+    /// The local store has written it, with its next due time.
+    Written,
     /// It needs a lookup of its own: its nearest nodes look like a Sybil cluster, or were not found.
     NeedsLookup,
 }
 
-impl<A> Recipient<A> {
+impl<A: Address> Recipient<A> {
     const fn new(contact: Contact<A>) -> Self {
         Self {
             contact,
@@ -100,26 +100,74 @@ impl<A> Recipient<A> {
         }
     }
 
-    /// Forgets its records.
+    /// Drops its records.
     fn reset(&mut self) {
         self.waiting.clear();
         self.sent = None;
         self.has_answered = false;
     }
+
+    fn next_offer(&mut self, records: &mut [PlacedRecord<A>]) -> Option<Request> {
+        let entries = self.take_batch(records, MAX_OFFERED_BYTES, |record, next| match next {
+            Next::Offer(holders) => Some(replicas::offer(record, holders.clone())),
+            Next::Store | Next::Wait => None,
+        })?;
+        Some(Request::Offer { entries })
+    }
+
+    fn next_store(&mut self, records: &mut [PlacedRecord<A>]) -> Option<Request> {
+        let entries = self.take_batch(records, MAX_RECORD_BYTES, |record, next| {
+            (*next == Next::Store).then(|| record.clone().into())
+        })?;
+        Some(Request::Store { entries })
+    }
+
+    /// Marks the waiting records for which there is an `entry` as sent, and returns these entries; `None` if there are
+    /// none. The node is to receive or fetch at most `max_bytes`, which fits a record of any size.
+    fn take_batch<T>(
+        &mut self,
+        records: &mut [PlacedRecord<A>],
+        max_bytes: usize,
+        entry: impl Fn(&Record, &Next) -> Option<T>,
+    ) -> Option<Vec<T>> {
+        let (mut batch, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for &index in &self.waiting {
+            let PlacedRecord { record, replicas, .. } = &mut records[index];
+            let next = replicas.next_for(self.contact.id);
+            let Some(entry) = entry(record, &next) else {
+                continue;
+            };
+            if next != Next::Offer(Vec::new()) {
+                bytes += record.as_bytes().len();
+            }
+            if batch.len() == MAX_RECORDS || bytes > max_bytes && !batch.is_empty() {
+                break;
+            }
+            batch.push(index);
+            entries.push(entry);
+            replicas.on_sent(self.contact.id, &next);
+        }
+        if batch.is_empty() {
+            return None;
+        }
+        self.waiting.retain(|index| !batch.contains(index));
+        self.sent = Some(batch);
+        Some(entries)
+    }
 }
 
 impl<A: Address> PlacedRecord<A> {
-    /// Whether this node's store has acknowledged it.
+    /// Whether the local store has acknowledged it.
     pub(super) fn is_stored(&self) -> bool {
         self.stored.is_some_and(|verdict| verdict.is_acknowledgement())
     }
 
-    /// Whether all of its nodes have replied or failed, and its next due time is not noted yet.
+    /// Whether all of its nodes have replied or failed, and the local store has yet to write it.
     pub(super) fn is_settled(&self) -> bool {
         self.progress == Progress::Assigned && self.replicas.is_settled()
     }
 
-    /// When to publish it again, if this node keeps it. `quorum` acknowledgements are needed for k replicas, and fewer
+    /// When to republish it, if it is pinned. `quorum` acknowledgements are needed for k replicas, and fewer
     /// in proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten
     /// minutes.
     pub(super) fn next_republish(&self, quorum: usize) -> NextRepublish {
@@ -168,11 +216,9 @@ impl<A: Address> RegionPlacement<A> {
             .last()
             .map_or(0, |farthest| farthest.id.distance(target).leading_zeros());
         let has_more = found.len() >= self.policy.k.saturating_mul(2) && in_common >= u32::from(region.len());
+        let bits = u8::try_from(in_common + 1).unwrap_or(u8::MAX);
         self.known = match has_more {
-            true => Prefix::new(
-                target.to_limbs()[0],
-                u8::try_from(in_common + 1).unwrap_or(u8::MAX),
-            ),
+            true => Prefix::new(target.to_limbs()[0], bits),
             false => region,
         };
         self.nodes.retain(|node| node.has_failed);
@@ -189,6 +235,10 @@ impl<A: Address> RegionPlacement<A> {
     /// The prefix of the keys whose k nearest are among the nodes.
     pub(super) const fn known(&self) -> Prefix {
         self.known
+    }
+
+    pub(super) const fn quorum(&self) -> usize {
+        self.policy.quorum
     }
 
     /// Whether there is no node to store records at.
@@ -217,12 +267,12 @@ impl<A: Address> RegionPlacement<A> {
             record,
             progress: Progress::Unassigned,
             wanted: 0,
-            is_holder_locally: false,
+            is_holder: false,
             stored: None,
         });
     }
 
-    /// Assigns the open records whose holders are known to the nodes nearest to them.
+    /// Assigns the unassigned records whose holders are known to the nodes nearest to them.
     pub(super) fn assign_all(&mut self) {
         let mut is_first = true;
         for index in 0..self.records.len() {
@@ -257,12 +307,12 @@ impl<A: Address> RegionPlacement<A> {
         // If this node is one of the nearest, its replica counts.
         let own = self.policy.me.map(|me| me.distance(key));
         let farthest = nearest.last().map(|&node| self.distance(node, key));
-        let is_holder_locally = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
+        let is_holder = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
         let at_least = usize::from(nearest.is_empty());
-        nearest.truncate(replicas - usize::from(is_holder_locally));
+        nearest.truncate(replicas - usize::from(is_holder));
         let placed = &mut self.records[index];
         placed.progress = Progress::Assigned;
-        placed.is_holder_locally = is_holder_locally;
+        placed.is_holder = is_holder;
         placed.wanted = nearest.len().max(at_least);
         for node in nearest {
             self.nodes[node].waiting.push(index);
@@ -273,67 +323,15 @@ impl<A: Address> RegionPlacement<A> {
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
     /// flight have [`PlacementPolicy::bytes_in_flight`] together.
     pub(super) fn next(&mut self) -> Option<(Contact<A>, Request)> {
-        let is_ready =
-            |node: &Recipient<A>| !node.has_failed && node.sent.is_none() && !node.waiting.is_empty();
         let may_store = self.bytes_in_flight() < self.policy.bytes_in_flight;
-        for node in 0..self.nodes.len() {
-            if is_ready(&self.nodes[node])
-                && let Some((indexes, request)) = self
-                    .offer_to(node)
-                    .or_else(|| may_store.then(|| self.store_at(node)).flatten())
-            {
-                let node = &mut self.nodes[node];
-                node.waiting.retain(|index| !indexes.contains(index));
-                node.sent = Some(indexes);
-                return Some((node.contact.clone(), request));
-            }
-        }
-        None
-    }
-
-    /// The OFFER that a node gets next.
-    fn offer_to(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
-        let Recipient { contact, waiting, .. } = &self.nodes[node];
-        let (mut indexes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for &index in waiting {
-            let PlacedRecord { record, replicas, .. } = &mut self.records[index];
-            let next = replicas.next_for(contact.id);
-            let Next::Offer(holders) = &next else {
-                continue;
-            };
-            bytes += if holders.is_empty() {
-                0
-            } else {
-                record.as_bytes().len()
-            };
-            if entries.len() == MAX_RECORDS || bytes > MAX_OFFERED_BYTES {
-                break;
-            }
-            indexes.push(index);
-            entries.push(replicas::offer(record, holders.clone()));
-            replicas.on_sent(contact.id, &next);
-        }
-        (!indexes.is_empty()).then_some((indexes, Request::Offer { entries }))
-    }
-
-    /// The STORE that a node gets next.
-    fn store_at(&mut self, node: usize) -> Option<(Vec<usize>, Request)> {
-        let Recipient { contact, waiting, .. } = &self.nodes[node];
-        let (mut indexes, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for &index in waiting {
-            let PlacedRecord { record, replicas, .. } = &mut self.records[index];
-            if replicas.next_for(contact.id) != Next::Store {
-                continue;
-            }
-            bytes += record.as_bytes().len();
-            if entries.len() == MAX_RECORDS || bytes > MAX_RECORD_BYTES && !entries.is_empty() {
-                break;
-            }
-            indexes.push(index);
-            entries.push(record.clone().into());
-            replicas.on_sent(contact.id, &Next::Store);
-        }
-        (!indexes.is_empty()).then_some((indexes, Request::Store { entries }))
+        let is_ready = |node: &&mut Recipient<A>| !node.has_failed && node.sent.is_none();
+        self.nodes.iter_mut().filter(is_ready).find_map(|node| {
+            let request = match node.next_offer(&mut self.records) {
+                None if may_store => node.next_store(&mut self.records),
+                offer => offer,
+            }?;
+            Some((node.contact.clone(), request))
+        })
     }
 
     /// Bytes of the records in STOREs in flight.
@@ -362,7 +360,7 @@ impl<A: Address> RegionPlacement<A> {
                 self.nodes[node].waiting.push(index);
                 continue;
             }
-            // Another node has taken its place already if it was abandoned.
+            // Another node has replaced it already if it was abandoned.
             if verdict.declines_key()
                 && !self.nodes[node].has_failed
                 && !self.assign_to_next(index)

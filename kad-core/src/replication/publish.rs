@@ -8,13 +8,13 @@
 //!
 //! ```text
 //!   look up a region ─► assign its records to the nearest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
-//!        ▲                  ▲                       note for each finished record when it is due next ─────────┤
+//!        ▲                  ▲                       store for each finished record when it is due next ────────┤
 //!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
 //! ```
 //!
 //! The application gives records of one or more regions. Due records are those of one region, read page by page from
-//! this node's store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
-//! noted in the store, so that no record is sent twice if the query ends early.
+//! the local store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
+//! written to the store, so that no record is sent twice if the query ends early.
 
 use alloc::vec::Vec;
 
@@ -24,10 +24,10 @@ use crate::message::MAX_RECORDS;
 use crate::task::{Hints, InvalidResponse, NextRepublish, QueryAction, QueryEnd, QueryTask};
 use crate::{
     Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
-    Slot, StoreOp, StoreReply, UnixTime, Verdict, outcome,
+    StoreOp, StoreReply, UnixTime, outcome,
 };
 
-/// Signed records of one region that are reported to the application as expiring; further ones are next time.
+/// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
 const MAX_EXPIRING: usize = 64;
 
 /// Records of one region of which holders have newer versions than this node; further ones are found next time.
@@ -48,9 +48,8 @@ pub(crate) struct Publish<A> {
     /// The current region.
     region: Prefix,
     state: State,
-    quorum: usize,
     placement: RegionPlacement<A>,
-    /// Indexes of the records that this node's store is writing.
+    /// Indexes of the records that the local store is writing.
     storing: Vec<usize>,
 }
 
@@ -61,54 +60,44 @@ pub(crate) struct Publish<A> {
     reason = "a node has a few of these queries at a time"
 )]
 enum Origin {
-    /// The application gives them. With `pin` this node keeps them as its own.
+    /// The application gives them. With `pin` they become records of this node.
     Application { pin: bool },
-    /// This node's store has them.
+    /// The local store has them.
     Due(Republish),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// This node's store keeps the records of the application. They are due again soon, until enough nodes have
+    /// The local store pins the records of the application. They are due again soon, until enough nodes have
     /// accepted them, even if the query ends early.
     Pinning,
     LookingUp,
-    /// This node's store is to be asked for a page.
+    /// The local store is asked for a page next.
     Loading,
+    /// The local store reads the page.
     Reading,
     Sending,
     Done,
 }
 
-/// Selects due records of a region.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct DueRegion {
-    pub(crate) prefix: Prefix,
-    /// Records that are due until then are published, so that those of a region stay together.
-    pub(crate) by: UnixTime,
-    /// As are those that are due from then on: see [`Due::or_from`].
-    pub(crate) or_from: UnixTime,
-    pub(crate) now: UnixTime,
-}
-
-/// What is known of a region that is being republished.
+/// The progress and the result of republishing a region.
 #[derive(Debug)]
 pub(crate) struct Republish {
-    selection: DueRegion,
-    /// The last record that was read.
-    read: Option<Slot>,
+    /// Selects the next page of due records.
+    next_page: Due,
+    started: UnixTime,
     /// Pages that were read.
     pages: usize,
     /// Records that need a lookup of their own.
-    pub(crate) alone: Vec<Record>,
+    pub(crate) unplaced: Vec<Record>,
     /// Signed records that expire before they are due again and that only their owner can renew, at most
     /// [`MAX_EXPIRING`].
     pub(crate) expiring: Vec<Record>,
     /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
     pub(crate) outdated: Vec<Key>,
-    /// Whether this node's store failed to note due times, so that published records are still due.
+    /// Whether the local store failed to write due times, so that published records are still due.
     pub(crate) has_store_failed: bool,
-    /// Records that were published and noted.
+    /// Records that were published and rescheduled.
     pub(crate) records: u64,
     /// The longest delay after a due time.
     pub(crate) late_by: Duration,
@@ -120,7 +109,7 @@ impl Republish {
     fn is_expiring(&self, record: &Record) -> bool {
         record.issued().is_some_and(|issued| {
             let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
-            record.expiry() < self.selection.now + lifetime.min(crate::RENEWED_LIFETIME)
+            record.expiry() < self.started + lifetime.min(crate::RENEWED_LIFETIME)
         })
     }
 }
@@ -128,29 +117,26 @@ impl Republish {
 impl<A: Address> Publish<A> {
     /// Publishes records of the application, and first those of a region.
     pub(crate) fn given(region: Prefix, records: Vec<Record>, pin: bool, policy: PlacementPolicy) -> Self {
-        let state = match pin {
-            true => State::Pinning,
-            false => State::LookingUp,
-        };
+        let state = if pin { State::Pinning } else { State::LookingUp };
         let mut task = Self::new(Origin::Application { pin }, region, state, policy);
         records.into_iter().for_each(|record| task.placement.add(record));
         task
     }
 
-    /// Publishes the due records of a region again.
-    pub(crate) fn due(selection: DueRegion, policy: PlacementPolicy) -> Self {
+    /// Republishes the records of a region that `due` selects.
+    pub(crate) fn due(due: Due, now: UnixTime, policy: PlacementPolicy) -> Self {
         let republish = Republish {
-            selection,
-            read: None,
+            next_page: due,
+            started: now,
             pages: 0,
-            alone: Vec::new(),
+            unplaced: Vec::new(),
             expiring: Vec::new(),
             outdated: Vec::new(),
             has_store_failed: false,
             records: 0,
             late_by: Duration::ZERO,
         };
-        Self::new(Origin::Due(republish), selection.prefix, State::LookingUp, policy)
+        Self::new(Origin::Due(republish), due.within, State::LookingUp, policy)
     }
 
     const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
@@ -158,7 +144,6 @@ impl<A: Address> Publish<A> {
             origin,
             region,
             state,
-            quorum: policy.quorum,
             placement: RegionPlacement::new(policy),
             storing: Vec::new(),
         }
@@ -169,7 +154,7 @@ impl<A: Address> Publish<A> {
         self.region = region;
     }
 
-    /// Whether it stores a record with this key as one of this node, now or in some minutes.
+    /// Whether it pins or republishes a record with this key.
     pub(crate) fn republishes(&self, key: Key) -> bool {
         match &self.origin {
             Origin::Due(_) => self.region.contains(key),
@@ -188,7 +173,7 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Writes some records to this node's store, which then notes when they are due next.
+    /// Writes some records to the local store, with their next due time.
     fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
         let records = self.placement.records();
         let entries = indexes.iter().map(|&index| records[index].record.clone().into());
@@ -200,16 +185,16 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Whether this node's store has to note a record when all of its nodes have replied.
+    /// Whether the local store has to write a record once all of its nodes have replied.
     fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
         match self.origin {
             Origin::Application { pin: true } => placed.is_stored(),
-            Origin::Application { pin: false } => placed.is_holder_locally,
+            Origin::Application { pin: false } => placed.is_holder,
             Origin::Due(_) => true,
         }
     }
 
-    /// Notes finished records in this node's store: together those that are due at the same time.
+    /// Writes finished records to the local store: together those that are due at the same time.
     fn write_settled(&mut self) -> Option<QueryAction<A>> {
         if !self.storing.is_empty() {
             return None;
@@ -226,7 +211,7 @@ impl<A: Address> Publish<A> {
     }
 
     fn next_republish(&self, placed: &PlacedRecord<A>) -> NextRepublish {
-        match (placed.next_republish(self.quorum), &self.origin) {
+        match (placed.next_republish(self.placement.quorum()), &self.origin) {
             (NextRepublish::Normal, Origin::Due(due)) if due.is_expiring(&placed.record) => {
                 NextRepublish::Expiring
             }
@@ -234,11 +219,11 @@ impl<A: Address> Publish<A> {
         }
     }
 
-    /// Whether all records of the region or page have reached their nodes and are noted.
+    /// Whether all records of the region or page have reached their nodes and the local store.
     fn is_complete(&self) -> bool {
         let is_complete = |placed: &PlacedRecord<A>| match placed.progress {
             Progress::Assigned => placed.is_settled() && !self.must_write(placed),
-            Progress::Unassigned | Progress::Rescheduled | Progress::NeedsLookup => true,
+            Progress::Unassigned | Progress::Written | Progress::NeedsLookup => true,
         };
         self.storing.is_empty() && self.placement.records().iter().all(is_complete)
     }
@@ -248,21 +233,15 @@ impl<A: Address> Publish<A> {
         let records = self.placement.records();
         match &mut self.origin {
             Origin::Application { .. } => {
-                let open = records
-                    .iter()
-                    .find(|placed| placed.progress == Progress::Unassigned);
-                let key = open.map(|placed| placed.record.key());
-                self.state = match key {
-                    Some(_) => State::LookingUp,
-                    None => State::Done,
-                };
-                key.map(QueryAction::FindRegion)
+                let mut records = records.iter();
+                let next = records.find(|placed| placed.progress == Progress::Unassigned);
+                self.state = next.map_or(State::Done, |_| State::LookingUp);
+                next.map(|placed| QueryAction::FindRegion(placed.record.key()))
             }
             Origin::Due(due) => {
                 let outdated = records.iter().filter(|placed| placed.is_outdated());
-                let room = MAX_OUTDATED - due.outdated.len();
-                due.outdated
-                    .extend(outdated.map(|placed| placed.record.key()).take(room));
+                due.outdated.extend(outdated.map(|placed| placed.record.key()));
+                due.outdated.truncate(MAX_OUTDATED);
                 self.placement.clear();
                 self.state = match due.pages < MAX_PAGES {
                     true => State::Loading,
@@ -289,8 +268,8 @@ impl<A: Address> Publish<A> {
                 // The first one always fits. The others are read again for the next page.
                 break;
             }
-            republish.read = Some(record.slot());
-            let late_by = Duration::from_secs(republish.selection.now.secs_since(due));
+            republish.next_page.after = Some(record.slot());
+            let late_by = Duration::from_secs(republish.started.secs_since(due));
             republish.late_by = republish.late_by.max(late_by);
             self.placement.add(record);
         }
@@ -298,7 +277,7 @@ impl<A: Address> Publish<A> {
         for placed in self.placement.records() {
             let record = &placed.record;
             if placed.progress == Progress::NeedsLookup {
-                republish.alone.push(record.clone());
+                republish.unplaced.push(record.clone());
             } else if republish.is_expiring(record)
                 && !record.is_tombstone()
                 && republish.expiring.len() < MAX_EXPIRING
@@ -345,15 +324,9 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     };
                     self.state = State::Reading;
                     due.pages += 1;
-                    return QueryAction::Store(StoreOp::Due(Due {
-                        // Due records of the rest of the region stay due, and follow next.
-                        within: self.placement.known(),
-                        after: due.read,
-                        by: due.selection.by,
-                        or_from: due.selection.or_from,
-                        limit: MAX_RECORDS,
-                        own: true,
-                    }));
+                    // Due records of the rest of the region stay due, and follow next.
+                    due.next_page.within = self.placement.known();
+                    return QueryAction::Store(StoreOp::Due(due.next_page));
                 }
                 State::Reading => return QueryAction::Wait,
                 State::Sending => {
@@ -375,22 +348,13 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         }
     }
 
-    fn on_response(
-        &mut self,
-        from: &Contact<A>,
-        response: Response<A>,
-        _: Duration,
-    ) -> Result<Hints<A>, InvalidResponse> {
+    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Stored { verdicts, .. } => {
                 self.placement.on_verdicts(from.id, &verdicts);
                 Ok(Vec::new().into())
             }
-            Response::Nodes {
-                closer,
-                peer_record: None,
-            } => Ok(closer.into()),
-            _ => Err(InvalidResponse),
+            other => Hints::from_nodes(other),
         }
     }
 
@@ -402,10 +366,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
 
     fn on_store_reply(&mut self, reply: StoreReply) {
         if self.state == State::Reading {
-            return self.on_page(match reply {
-                StoreReply::Due(page) => page,
-                _ => Vec::new(),
-            });
+            return self.on_page(reply.into_due());
         }
         let storing = core::mem::take(&mut self.storing);
         if let Origin::Due(due) = &mut self.origin {
@@ -415,22 +376,16 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             }
             due.records += storing.len() as u64;
         }
-        let verdicts = match reply {
-            StoreReply::Put(verdicts) => verdicts,
-            _ => Vec::new(),
-        };
-        let mut verdicts = verdicts.into_iter();
-        for index in storing {
-            let verdict = verdicts.next().unwrap_or(Verdict::Failed);
+        for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
             let Some(placed) = self.placement.record_mut(index) else {
                 continue;
             };
-            // A kept record stays kept, even if the store failed to note its next due time.
+            // A pinned record stays pinned, even if the store failed to write its next due time.
             if !placed.is_stored() {
                 placed.stored = Some(verdict);
             }
             if placed.progress == Progress::Assigned {
-                placed.progress = Progress::Rescheduled;
+                placed.progress = Progress::Written;
             }
         }
     }
@@ -450,7 +405,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                 stored: outcome::Stored {
                     holders,
                     refused,
-                    local: placed.is_holder_locally && placed.is_stored(),
+                    local: placed.is_holder && placed.is_stored(),
                     pinned: placed.stored.filter(|_| pin),
                 },
                 alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),

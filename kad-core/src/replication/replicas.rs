@@ -47,6 +47,12 @@ struct Replica<A> {
     verdict: Option<Verdict>,
 }
 
+impl<A> Replica<A> {
+    fn is_stored(&self) -> bool {
+        self.verdict.is_some_and(|verdict| verdict.is_acknowledgement())
+    }
+}
+
 /// The part of a record that a node was sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sent {
@@ -113,10 +119,8 @@ impl<A: Address> Replicas<A> {
 
     /// The nodes that have acknowledged the record.
     pub(crate) fn holders(&self) -> impl Iterator<Item = &Contact<A>> {
-        let acknowledged = self
-            .verdicts()
-            .filter(|(_, verdict)| verdict.is_acknowledgement());
-        acknowledged.map(|(node, _)| node)
+        let stored = self.replicas.iter().filter(|replica| replica.is_stored());
+        stored.map(|replica| &replica.node)
     }
 
     /// The nodes that have acknowledged the record, and those that have refused it, with the reasons.
@@ -136,16 +140,17 @@ impl<A: Address> Replicas<A> {
 
     /// The number of nodes that have not failed before their final answer.
     pub(crate) fn len(&self) -> usize {
-        let counts = |replica: &&Replica<A>| !replica.has_failed || replica.verdict.is_some();
-        self.replicas.iter().filter(counts).count()
+        self.live().count()
     }
 
     /// How many of these have answered any message about the record.
     pub(crate) fn answered(&self) -> usize {
-        let counts = |replica: &&Replica<A>| {
-            replica.has_answered && (!replica.has_failed || replica.verdict.is_some())
-        };
-        self.replicas.iter().filter(counts).count()
+        self.live().filter(|replica| replica.has_answered).count()
+    }
+
+    fn live(&self) -> impl Iterator<Item = &Replica<A>> {
+        let replicas = self.replicas.iter();
+        replicas.filter(|replica| !replica.has_failed || replica.verdict.is_some())
     }
 
     /// Whether a node wants the record that it was offered.
@@ -171,13 +176,11 @@ impl<A: Address> Replicas<A> {
         if !self.is_offered || sent == Sent::Holders {
             return Next::Store;
         }
-        let alive = self.replicas.iter().filter(|replica| !replica.has_failed);
-        let stored = alive.filter(|replica| {
-            replica
-                .verdict
-                .is_some_and(|verdict| verdict.is_acknowledgement())
-        });
-        let holders: Vec<NodeId> = stored.map(|replica| replica.node.id).collect();
+        let holders = self
+            .replicas
+            .iter()
+            .filter(|replica| !replica.has_failed && replica.is_stored());
+        let holders: Vec<NodeId> = holders.map(|replica| replica.node.id).collect();
         if !holders.is_empty() {
             let fetching = self.in_flight(Sent::Holders).count();
             if fetching >= FETCHES_PER_HOLDER * holders.len() {

@@ -1,4 +1,4 @@
-//! How long responses take, and so how long to wait for one.
+//! Adaptive request timeouts, estimated from recent response times.
 
 use super::percentile::Percentile;
 use super::{OFFER_TIMEOUT, RequestKind};
@@ -42,7 +42,7 @@ impl Deadlines {
 /// 500 kbit/s take 80 ms.
 const UPLINK_QUEUE_DELAY: Duration = Duration::from_millis(100);
 
-/// The next thing that happens: a timer never fires at the instant at which it is set.
+/// The shortest deadline: a timer never fires at the instant at which it is set.
 const MIN_DELAY: Duration = Duration::from_micros(1);
 
 /// After this time without a response a contact may have to be dialled again, so that its round trip no longer predicts
@@ -50,7 +50,7 @@ const MIN_DELAY: Duration = Duration::from_micros(1);
 /// pool.
 const RTT_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A peer that fetches offered values answers within this time: its own limit, and two seconds for the way.
+/// A peer that fetches offered values answers within this time: its own limit, and two seconds for the network.
 const OFFER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(OFFER_TIMEOUT.as_secs() + 2);
 
 /// Responses of unknown peers that are needed to predict further ones: by then the 95th percentile has settled.
@@ -124,7 +124,7 @@ impl TimeoutEstimator {
     ) -> Deadlines {
         let slack = (4 * self.excess.get()).max(config.floor);
         let (hedge, ping_hedge, abandon) = match (Self::expected(known, now), known) {
-            // Four round trips leave room for one lost packet (RFC 9002, section 6.2).
+            // Four round trips allow for one lost packet (RFC 9002, section 6.2).
             (Some(rtt), Some(entry)) => {
                 let margin = (4 * entry.deviation).max(2 * self.excess.get());
                 let hedge = rtt + margin.max(config.hedge_floor);
@@ -151,10 +151,7 @@ impl TimeoutEstimator {
                 abandon: OFFER_RESPONSE_TIMEOUT,
                 fail: OFFER_RESPONSE_TIMEOUT,
             },
-            RequestKind::Store { .. }
-            | RequestKind::Offer { .. }
-            | RequestKind::Compare { .. }
-            | RequestKind::Fetch => {
+            _ if kind.waits_for_disk() => {
                 let abandon = abandon.max(config.store_floor);
                 Deadlines {
                     hedge,
@@ -174,7 +171,7 @@ impl TimeoutEstimator {
             }
             // One value is enough, and another peer may have it sooner: a hedge costs a request only if the value has
             // not come by then.
-            RequestKind::FindValue(_) => {
+            RequestKind::FindValue => {
                 let twice = (2 * self.median_rtt(config)).max(config.hedge_floor);
                 Deadlines {
                     hedge: hedge.min(twice),
@@ -182,7 +179,7 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            RequestKind::FindNode => Deadlines { hedge, abandon, fail },
+            _ => Deadlines { hedge, abandon, fail },
         }
     }
 

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use super::*;
 use crate::{
     Command, Config, Duration, Event, Found, Input, Instant, Key, Keypair, Kind, MutableVersion, NetworkId,
-    NodeId, Outcome, Output, Parameters, QueryError, QueryId, QueryStats, Read, Record, Request, Response,
-    Rules, StoreReply, UnixTime, Verdict, outcome,
+    NodeId, Now, Outbox, Outcome, Output, Parameters, QueryError, QueryId, QueryStats, Read, Record, Request,
+    Response, Rules, StoreReply, UnixTime, Verdict, outcome,
 };
 
 const CONTACTS: u64 = 40;
@@ -309,7 +309,7 @@ fn a_suspect_that_lives_is_a_holder_like_any_other() {
     bench.dead.insert(ids[1]);
     bench.put(b"one");
     let suspect = bench.machine.table().get(ids[1]).expect("kept").contact;
-    assert!(bench.machine.is_suspect(bench.now, suspect));
+    assert!(bench.machine.liveness.is_suspect(suspect, bench.now.monotonic));
     bench.dead.clear();
     let (mut holders, took) = bench.put(b"one");
     holders.sort_by_key(|id| id.distance(record(b"one").key()));

@@ -1,4 +1,4 @@
-//! Stores that refuse what is moved into them.
+//! Comparisons with peers and stores that refuse records or send none.
 
 use alloc::vec;
 
@@ -7,6 +7,27 @@ use crate::{NetworkId, Parameters, Prefix, Rules, UnixTime};
 
 const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);
 const NEXT: Contact<u32> = Contact::new(NodeId::from_limbs([2, 0, 0, 0]), 2);
+
+/// The responses of peers.
+impl AntiEntropy<u32> {
+    fn respond(&mut self, from: NodeId, response: Response<u32>) {
+        self.on_response(&Contact::new(from, 0), response)
+            .expect("a valid response");
+    }
+
+    fn on_compared(&mut self, from: NodeId, differences: Vec<Difference>) {
+        self.respond(from, Response::Compared { differences });
+    }
+
+    fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {
+        self.respond(from, Response::Fetched { records });
+    }
+
+    fn on_verdicts(&mut self, from: NodeId, verdicts: &[Verdict]) {
+        let (verdicts, closer) = (verdicts.to_vec(), Vec::new());
+        self.respond(from, Response::Stored { verdicts, closer });
+    }
+}
 
 /// The given number of records, in the order of their keys.
 fn records(count: u64) -> Vec<Record> {
@@ -71,7 +92,7 @@ fn pulled(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
 fn a_full_store_fetches_one_page_from_each_and_no_more() {
     let all = records(300);
     assert_eq!(pulled(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
-    // One that has room for most, or has had it all, goes on.
+    // A store that accepts most of them, or has them already, continues.
     let mostly = |index| match index % 3 {
         0 => Verdict::Full,
         _ => Verdict::Stored,
@@ -80,7 +101,7 @@ fn a_full_store_fetches_one_page_from_each_and_no_more() {
     assert_eq!(pulled(&all, |_| Verdict::Unchanged), [300; 2]);
 }
 
-/// Hands these to a peer that judges them one by one and tells of what it has taken. Tells how often each record was
+/// Pushes these to a peer that judges them one by one and lists those it has stored. Returns how often each record was
 /// offered, and how many comparisons it took.
 fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
     let sessions = vec![(LEFT, vec![Prefix::ALL.into()])];
@@ -136,7 +157,7 @@ fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize
 }
 
 #[test]
-fn a_handover_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
+fn a_handoff_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
     let all = records(300);
     for first in [0, 1, 63, 64, 65, 200, 300] {
         let (offered, compared) = pushed(&all, |index| index >= first);
@@ -156,7 +177,7 @@ fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took
 }
 
 #[test]
-fn peers_that_bring_nothing_are_left_and_the_next_ones_are_visited_whatever_they_answer() {
+fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer() {
     /// An honest peer behind six that say for ever that all parts differ, a second after each question.
     const HONEST: u32 = 7;
     let all = records(30);

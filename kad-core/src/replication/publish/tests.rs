@@ -1,10 +1,10 @@
-//! What becomes of many records whose holders are late, or not there.
+//! Bulk writes whose holders are late or missing.
 
 use alloc::vec;
 
 use super::*;
 use crate::lookup::LookupConfig;
-use crate::{NetworkId, Parameters, Request, Rules, UnixTime};
+use crate::{NetworkId, Parameters, Request, Rules, Verdict};
 
 const K: usize = 4;
 
@@ -63,8 +63,7 @@ fn sent(task: &mut Publish<u32>, mut lookup: Lookup<u32>) -> Vec<u32> {
 fn stored(task: &mut Publish<u32>, n: u32) {
     let (verdicts, closer) = (vec![Verdict::Stored], Vec::new());
     let response = Response::Stored { verdicts, closer };
-    task.on_response(&node(n), response, Duration::ZERO)
-        .expect("it fits");
+    task.on_response(&node(n), response).expect("it fits");
 }
 
 fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
@@ -72,6 +71,7 @@ fn placements(task: &Publish<u32>) -> Vec<Placement<u32>> {
         query: crate::QueryId(0),
         stats: crate::QueryStats::default(),
         contacts: 0,
+        rtt: Duration::ZERO,
         error: crate::QueryError::Unanswered,
     };
     let Some(Event::StoredMany(finished)) = task.event(None, &end) else {
@@ -95,7 +95,7 @@ fn a_late_response_to_one_lookup_is_not_mistaken_for_a_store_response_of_the_nex
     assert_eq!(
         sent(&mut task, lookup_among(key, 2)),
         [1],
-        "the other one has been given up"
+        "the other one has failed"
     );
     stored(&mut task, 2);
     stored(&mut task, 1);

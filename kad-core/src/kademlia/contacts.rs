@@ -1,0 +1,200 @@
+//! Which peers enter and leave the routing table.
+//!
+//! A peer enters after it has answered this node, and leaves after two failures in a row.
+//!
+//! Clients are in no routing table. A client states its mode in each request and rejects each request that it gets.
+//! Either makes a peer remove it, so tables are right after one exchange in either direction.
+
+use super::Kademlia;
+use crate::lookup::Namers;
+use crate::peers::Liveness;
+use crate::table::{Entry, InsertResult, RemoveResult, ReplaceReason};
+use crate::{Address, Contact, Duration, Event, Instant, NodeId, Request};
+
+impl<A: Address> Kademlia<A> {
+    /// Updates the routing table for the sender of a request. An unknown server enters it after it has answered a PING.
+    pub(super) fn on_sender(&mut self, from: &Contact<A>, authenticated: bool, client_mode: bool) {
+        if !authenticated {
+            if !client_mode && self.is_unverified(from) {
+                self.probe(from.clone());
+            }
+            return;
+        }
+        self.liveness.mark_alive(from, self.now.monotonic);
+        if client_mode {
+            self.on_client_request(from);
+        } else if self.table.wants(from) && !self.is_duplicate(from) {
+            self.requests.set_client_mode(from.id, false);
+            self.probe(from.clone());
+        }
+    }
+
+    /// A peer is in client mode or is about to stop: it leaves the table. A request from another address than that of
+    /// the contact may come from a second node with the same key. The driver finds out, because a PING to the contact
+    /// could use the connection to the other node.
+    fn on_client_request(&mut self, from: &Contact<A>) {
+        self.requests.set_client_mode(from.id, true);
+        match self.move_event(from) {
+            Some(_) if self.is_duplicate(from) => {}
+            Some(event) => self.emit(event),
+            None => self.remove_contact(from.id),
+        }
+    }
+
+    /// [`Event::ContactMoved`] if the table has this peer at another address.
+    fn move_event(&self, to: &Contact<A>) -> Option<Event<A>> {
+        let from = self.table.get(to.id)?.contact;
+        (from != to).then(|| Event::ContactMoved {
+            from: from.clone(),
+            to: to.clone(),
+        })
+    }
+
+    /// Pings a peer that may enter the table or may be gone, unless a PING to it is in flight. Only PINGs to unknown
+    /// peers are limited, or unknown peers that delay their responses could keep dead contacts in the table.
+    pub(super) fn probe(&mut self, contact: Contact<A>) {
+        let may_probe = match self.is_in_table(&contact) {
+            true => !self.requests.is_probed(&contact),
+            false => self.requests.may_probe_unknown(&contact),
+        };
+        if may_probe {
+            self.send(contact, Request::Ping, None);
+        }
+    }
+
+    /// A peer has answered: it may enter the table, or its entry is refreshed.
+    pub(super) fn add_contact(&mut self, contact: &Contact<A>, rtt: Option<Duration>) {
+        if self.is_duplicate(contact) {
+            return;
+        }
+        self.liveness.mark_alive(contact, self.now.monotonic);
+        let (was_empty, moved) = (self.table.is_empty(), self.move_event(contact));
+        match self.table.answered(self.now.monotonic, contact, rtt) {
+            InsertResult::Updated => {
+                if let Some(event) = moved {
+                    self.emit(event);
+                }
+            }
+            InsertResult::Added => {
+                self.stats.isolated &= !was_empty;
+                self.report_added(contact.clone());
+            }
+            InsertResult::Replaced { out, reason } => {
+                self.stats.proximity_swaps += u64::from(reason == ReplaceReason::Faster);
+                self.stats.spread_swaps += u64::from(reason == ReplaceReason::FillsGap);
+                self.report_removed(out);
+                self.report_added(contact.clone());
+            }
+            InsertResult::Waiting { probe: Some(old) } => self.probe(old),
+            InsertResult::Waiting { probe: None } | InsertResult::Refused(_) => {}
+        }
+    }
+
+    /// A peer could not be reached. The second attempt follows at once, so that dead contacts do not wait for the next
+    /// lookup that passes.
+    pub(super) fn peer_failed(&mut self, contact: &Contact<A>, named_by: Namers) {
+        let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
+        self.liveness.insert(contact, Liveness::Down { named_by }, until);
+        match self.table.failed(self.stale_before(), contact) {
+            RemoveResult::Kept => self.probe(contact.clone()),
+            RemoveResult::Removed { promoted } => self.on_removed(contact.id, promoted),
+            RemoveResult::Unknown => self.probe_replacement(contact.id),
+        }
+    }
+
+    /// A peer refused a request or sent an invalid response. Without a valid response for a refresh interval, it leaves
+    /// the table: it is of no use, and other peers should not learn of it. The next stale contact is pinged instead.
+    pub(super) fn peer_refused(&mut self, id: NodeId) {
+        let stale_before = self.stale_before();
+        if self
+            .table
+            .get(id)
+            .is_some_and(|entry| entry.last_seen < stale_before)
+        {
+            self.remove_contact(id);
+            self.retry_pings(1);
+        }
+    }
+
+    /// The driver has found that a contact still answers at its former address, so another node uses the same key.
+    pub(super) fn on_duplicate_key(&mut self, contact: &Contact<A>, other_address: A) {
+        let duplicate = Contact::new(contact.id, other_address);
+        if self.is_in_table(&duplicate) {
+            // The contact was in the table before, so it fits.
+            let _ = self.table.answered(self.now.monotonic, contact, None);
+        } else if self.table.get(contact.id).is_none() {
+            // The other node was asked instead, and is in client mode.
+            self.add_contact(contact, None);
+        }
+        let until = self.now.monotonic + self.config.tuning.failed_peer_timeout;
+        self.duplicates.insert(&duplicate, (), until);
+    }
+
+    /// The driver has found that a contact no longer answers at its former address.
+    pub(super) fn on_address_lost(&mut self, contact: &Contact<A>) {
+        if self.is_in_table(contact) {
+            self.remove_contact(contact.id);
+        }
+    }
+
+    pub(super) fn remove_contact(&mut self, id: NodeId) {
+        if let RemoveResult::Removed { promoted } = self.table.remove(self.stale_before(), id) {
+            self.on_removed(id, promoted);
+        }
+    }
+
+    fn on_removed(&mut self, id: NodeId, promoted: Option<Contact<A>>) {
+        self.report_removed(id);
+        if let Some(promoted) = promoted {
+            self.report_added(promoted.clone());
+            self.probe(promoted);
+        } else {
+            self.probe_replacement(id);
+        }
+        if self.table.is_empty() {
+            self.stats.isolated = true;
+            self.emit(Event::Isolated);
+        }
+    }
+
+    /// Pings the best replacement for the bucket of an id, unless the bucket is full. It answered too long ago to be
+    /// added without a PING.
+    fn probe_replacement(&mut self, id: NodeId) {
+        if let Some(candidate) = self.table.candidate(id).cloned() {
+            self.probe(candidate);
+        }
+    }
+
+    fn report_added(&mut self, contact: Contact<A>) {
+        self.stats.contacts_added += 1;
+        self.emit(Event::ContactAdded(contact));
+    }
+
+    fn report_removed(&mut self, id: NodeId) {
+        self.stats.contacts_removed += 1;
+        self.emit(Event::ContactRemoved(id));
+    }
+
+    /// Whether a peer is in the table at this address, which it has therefore proven.
+    pub(super) fn is_in_table(&self, contact: &Contact<A>) -> bool {
+        let known = self.table.get(contact.id);
+        known.is_some_and(|entry| entry.contact == contact)
+    }
+
+    /// Whether a peer is missing in the table only because it has not answered yet.
+    pub(super) fn is_unverified(&self, peer: &Contact<A>) -> bool {
+        self.table.get(peer.id).is_none() && self.table.wants(peer)
+    }
+
+    /// Whether a peer is a second node with the key of a live contact, which it must not replace.
+    fn is_duplicate(&self, peer: &Contact<A>) -> bool {
+        let is_other = |entry: Entry<'_, A>| entry.failures == 0 && entry.contact != peer;
+        self.duplicates.get(peer, self.now.monotonic).is_some()
+            && self.table.get(peer.id).is_some_and(is_other)
+    }
+
+    /// One refresh interval ago. Contacts that last answered before may be dead.
+    pub(super) fn stale_before(&self) -> Instant {
+        self.now.monotonic.before(self.config.refresh)
+    }
+}

@@ -1,0 +1,136 @@
+//! Operations on the local store, which the driver carries out.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use crate::slab::Handle;
+use crate::{
+    Address, Contact, FindValue, Instant, Key, Output, QUERY_TIMEOUT, ReplyId, Slot, Source, StoreEntry,
+    StoreId, StoreOp, StoreReply, UnixTime, Verdict,
+};
+
+/// Operations that fail at once for lack of a reply; further ones fail a minute later.
+const MAX_LOST_OPERATIONS: usize = 256;
+
+/// An operation that the store has not answered yet.
+#[derive(Debug)]
+pub(super) struct PendingStoreOp<A> {
+    purpose: Purpose<A>,
+    started: Instant,
+}
+
+/// What a store operation is for.
+#[derive(Debug)]
+pub(super) enum Purpose<A> {
+    Query(Handle),
+    /// A request of this peer.
+    Serve(Contact<A>, ReplyId, Deferred),
+    /// Reading due records.
+    Scan,
+    /// Writing when records are due next.
+    Reschedule,
+    /// Removing expired records.
+    Expire,
+}
+
+/// A request whose response waits for the store.
+#[derive(Debug)]
+pub(super) enum Deferred {
+    /// A FIND_NODE that wants the peer record of this target.
+    FindNode(Key),
+    FindValue(FindValue),
+    Store(PendingStore),
+    /// A COMPARE, and for each part whether the peer may see it.
+    Compare(Vec<bool>),
+    /// A FETCH, or an empty STORE.
+    Fetch,
+}
+
+/// A STORE that has passed admission.
+#[derive(Debug)]
+pub(super) struct PendingStore {
+    /// One for each entry; [`Verdict::Failed`] where the store decides.
+    pub(super) verdicts: Vec<Verdict>,
+    /// The entries that the store decides about, with their indexes.
+    pub(super) admitted: Vec<(usize, Slot)>,
+    /// The key of the first valid record.
+    pub(super) target: Option<Key>,
+}
+
+impl<A: Address> Kademlia<A> {
+    pub(super) fn ask_store(&mut self, purpose: Purpose<A>, op: StoreOp) {
+        let started = self.now.monotonic;
+        let id = StoreId(
+            self.store_ops
+                .insert(PendingStoreOp { purpose, started })
+                .to_u64(),
+        );
+        self.out.push(Output::Store { id, op });
+    }
+
+    /// Writes records that this node republishes.
+    pub(super) fn put_own(&mut self, purpose: Purpose<A>, entries: Vec<StoreEntry>, due: UnixTime) {
+        let op = StoreOp::Put {
+            entries,
+            due,
+            own: true,
+            source: Source::UNKNOWN,
+            sender: None,
+        };
+        self.ask_store(purpose, op);
+    }
+
+    /// Writes records that other nodes republish. They count towards the quota of the peer `from`, if it chose them.
+    pub(super) fn put_others(
+        &mut self,
+        purpose: Purpose<A>,
+        entries: Vec<StoreEntry>,
+        due: UnixTime,
+        from: Option<&Contact<A>>,
+    ) {
+        let op = StoreOp::Put {
+            entries,
+            due,
+            own: false,
+            source: from.map_or(Source::UNKNOWN, Source::of),
+            sender: from.map(|from| from.id),
+        };
+        self.ask_store(purpose, op);
+    }
+
+    pub(super) fn on_store_reply(&mut self, handle: Handle, reply: StoreReply) {
+        let Some(op) = self.store_ops.remove(handle) else {
+            return;
+        };
+        match op.purpose {
+            Purpose::Query(handle) => {
+                if let Some(query) = self.queries.get_mut(handle) {
+                    query.on_store_reply(reply);
+                    self.advance(handle);
+                }
+            }
+            Purpose::Serve(from, reply_to, deferred) => {
+                let response = self.deferred_response(&from, deferred, reply);
+                self.respond(reply_to, response);
+            }
+            Purpose::Scan => self.on_scanned(reply.into_due()),
+            Purpose::Reschedule => self.continue_scan(reply.has_stored()),
+            Purpose::Expire if matches!(reply, StoreReply::Expired { more: true }) => self.expire(),
+            Purpose::Expire => {}
+        }
+    }
+
+    /// Fails the operations that the store has not answered within [`QUERY_TIMEOUT`]. A lost reply must neither stop
+    /// republishing nor use up [`Tuning::max_pending_requests`](crate::Tuning).
+    pub(super) fn fail_lost_operations(&mut self) {
+        let is_lost = |op: &PendingStoreOp<A>| op.started + QUERY_TIMEOUT <= self.now.monotonic;
+        let lost: Vec<Handle> = self
+            .store_ops
+            .handles(is_lost)
+            .take(MAX_LOST_OPERATIONS)
+            .collect();
+        for handle in lost {
+            self.on_store_reply(handle, StoreReply::Failed);
+        }
+    }
+}
