@@ -1,4 +1,4 @@
-//! Which requests and records a node refuses, and the way of a STORE or OFFER to the store.
+//! Which requests and records a node refuses, and the path of a STORE or OFFER to the store.
 //!
 //! [`Kademlia::rejection`] refuses a request as a whole. After that, each record gets a [`Verdict`] from the first of
 //! these that refuses it:

@@ -113,11 +113,8 @@ impl<A: Address> Kademlia<A> {
             or_from: self.config.latest_due(now),
             limit: MAX_RECORDS,
         };
-        let task = Publish::due(
-            due,
-            now,
-            self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD),
-        );
+        let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
+        let task = Publish::due(due, now, policy);
         let lookup = self.maintenance_lookup(target, self.config.k.saturating_mul(2));
         self.start(None, Task::Publish(task), Some(lookup));
     }

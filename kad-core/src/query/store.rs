@@ -14,9 +14,7 @@ use crate::record::{Kind, Record};
 use crate::replication::PlacementPolicy;
 use crate::replication::replicas::{self, Next, Replicas};
 use crate::task::{Hints, InvalidResponse, LocalOp, NextRepublish, QueryAction, QueryEnd, QueryTask};
-use crate::{
-    Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, Verdict, outcome,
-};
+use crate::{Address, Contact, Event, Key, NodeId, Request, Response, StoreEntry, StoreReply, Verdict};
 
 #[derive(Debug)]
 pub(crate) struct StoreTask<A> {
@@ -283,14 +281,8 @@ impl<A: Address> QueryTask<A> for StoreTask<A> {
     fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
         let local = self.is_stored_locally() && self.is_holder;
         let pinned = self.local_verdict.filter(|_| self.pins());
-        let (holders, refused) = self.replicas.replies();
-        let has_answer = local || !holders.is_empty() || !refused.is_empty();
-        let outcome = has_answer.then_some(outcome::Stored {
-            holders,
-            local,
-            pinned,
-            refused,
-        });
+        let has_result = local || self.replicas.has_verdicts();
+        let outcome = has_result.then(|| self.replicas.outcome(local, pinned));
         Some(Event::Stored(end.with(outcome)))
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //!   read the local store ───► it is there: store it with its new expiry ─────────────► Stored, Unchanged
 //!                     └─► it is not: FIND_VALUE at a named holder ─► store it
-//!                                    └─► no holder has it, or answers ─────────────► Wanted
+//!                                    └─► no holder sends it ───────────────────────► Wanted
 //! ```
 
 use alloc::vec::Vec;

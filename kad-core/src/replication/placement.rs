@@ -11,9 +11,7 @@ use crate::density::Region;
 use crate::lookup::{A_FEW, Lookup};
 use crate::message::{MAX_RECORD_BYTES, MAX_RECORDS};
 use crate::task::NextRepublish;
-use crate::{
-    Address, Contact, Key, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict,
-};
+use crate::{Address, Contact, Kind, NetworkSize, NodeId, Prefix, Record, RecordError, Request, Verdict};
 
 /// Bytes of values that a node is offered at a time: two seconds over an uplink of 1 Mbit/s.
 const MAX_OFFERED_BYTES: usize = 4 * MAX_RECORD_BYTES;
@@ -42,11 +40,11 @@ pub(crate) struct PlacementPolicy {
 /// Records, and the nodes of the current region to which they are assigned.
 #[derive(Debug)]
 pub(super) struct RegionPlacement<A> {
-    policy: PlacementPolicy,
+    pub(super) policy: PlacementPolicy,
     /// The prefix of the keys whose k nearest nodes are known.
-    known: Prefix,
+    pub(super) known: Prefix,
     nodes: Vec<Recipient<A>>,
-    records: Vec<PlacedRecord<A>>,
+    pub(super) records: Vec<PlacedRecord<A>>,
 }
 
 /// A node and its records.
@@ -167,9 +165,8 @@ impl<A: Address> PlacedRecord<A> {
         self.progress == Progress::Assigned && self.replicas.is_settled()
     }
 
-    /// When to republish it, if it is pinned. `quorum` acknowledgements are needed for k replicas, and fewer
-    /// in proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten
-    /// minutes.
+    /// When to republish it, if it is pinned. `quorum` acknowledgements are needed for k replicas, and fewer in
+    /// proportion for fewer replicas. A permanent refusal counts as well, because it would be the same in ten minutes.
     pub(super) fn next_republish(&self, quorum: usize) -> NextRepublish {
         let quorum = self.record.replicas().of(quorum);
         let lasting = |(_, verdict): &(&Contact<A>, Verdict)| {
@@ -232,26 +229,9 @@ impl<A: Address> RegionPlacement<A> {
         }
     }
 
-    /// The prefix of the keys whose k nearest are among the nodes.
-    pub(super) const fn known(&self) -> Prefix {
-        self.known
-    }
-
-    pub(super) const fn quorum(&self) -> usize {
-        self.policy.quorum
-    }
-
     /// Whether there is no node to store records at.
     pub(super) fn has_no_nodes(&self) -> bool {
         self.nodes.iter().all(|node| node.has_failed)
-    }
-
-    pub(super) fn records(&self) -> &[PlacedRecord<A>] {
-        &self.records
-    }
-
-    pub(super) fn record_mut(&mut self, index: usize) -> Option<&mut PlacedRecord<A>> {
-        self.records.get_mut(index)
     }
 
     /// Removes the records and keeps the nodes.
@@ -291,23 +271,20 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Assigns a record to the nodes nearest to it, unless they are a Sybil cluster.
     fn assign(&mut self, index: usize) {
-        let key = self.records[index].record.key();
-        let mut nearest: Vec<usize> = (0..self.nodes.len())
-            .filter(|&node| !self.nodes[node].has_failed)
-            .collect();
-        nearest.sort_unstable_by_key(|&node| self.distance(node, key));
-        nearest.truncate(self.policy.k);
-        let distances = nearest.iter().map(|&node| self.distance(node, key));
-        if Region::new(key, self.policy.k, self.policy.network_size).is_clustered(distances) {
+        let (record, policy) = (&self.records[index].record, &self.policy);
+        let (key, replicas) = (record.key(), record.replicas().of(policy.k));
+        let distance = |&node: &usize| self.nodes[node].contact.id.distance(key);
+        let mut nearest = self.candidates(&self.records[index]);
+        let distances = nearest.iter().take(policy.k).map(distance);
+        if Region::new(key, policy.k, policy.network_size).is_clustered(distances) {
             self.records[index].progress = Progress::NeedsLookup;
             return;
         }
-        let replicas = self.records[index].record.replicas().of(self.policy.k);
-        nearest.truncate(replicas);
         // If this node is one of the nearest, its replica counts.
-        let own = self.policy.me.map(|me| me.distance(key));
-        let farthest = nearest.last().map(|&node| self.distance(node, key));
-        let is_holder = own.is_some_and(|own| nearest.len() < replicas || Some(own) < farthest);
+        let last = nearest.get(replicas - 1).map(distance);
+        let is_holder = policy
+            .me
+            .is_some_and(|me| last.is_none_or(|last| me.distance(key) < last));
         let at_least = usize::from(nearest.is_empty());
         nearest.truncate(replicas - usize::from(is_holder));
         let placed = &mut self.records[index];
@@ -315,9 +292,22 @@ impl<A: Address> RegionPlacement<A> {
         placed.is_holder = is_holder;
         placed.wanted = nearest.len().max(at_least);
         for node in nearest {
-            self.nodes[node].waiting.push(index);
-            placed.replicas.add(self.nodes[node].contact.clone());
+            self.assign_to(index, node);
         }
+    }
+
+    /// The nodes that could get a record and do not have it yet, nearest first.
+    fn candidates(&self, placed: &PlacedRecord<A>) -> Vec<usize> {
+        let is_free = |node: &Recipient<A>| !node.has_failed && !placed.replicas.contains(node.contact.id);
+        let mut free: Vec<usize> = (0..self.nodes.len()).collect();
+        free.retain(|&node| is_free(&self.nodes[node]));
+        free.sort_unstable_by_key(|&node| self.nodes[node].contact.id.distance(placed.record.key()));
+        free
+    }
+
+    fn assign_to(&mut self, index: usize, node: usize) {
+        self.nodes[node].waiting.push(index);
+        self.records[index].replicas.add(self.nodes[node].contact.clone());
     }
 
     /// The next OFFER or STORE, with as many records of one node as fit. No node gets two at a time, and all STOREs in
@@ -390,27 +380,16 @@ impl<A: Address> RegionPlacement<A> {
 
     /// Assigns a record to the next nearest node. False if there is none.
     fn assign_to_next(&mut self, index: usize) -> bool {
-        let Some(placed) = self.records.get(index) else {
-            return false;
-        };
-        let key = placed.record.key();
-        let free = (0..self.nodes.len()).filter(|&other| {
-            !self.nodes[other].has_failed && !placed.replicas.contains(self.nodes[other].contact.id)
-        });
-        let Some(next) = free.min_by_key(|&other| self.distance(other, key)) else {
-            return false;
-        };
-        self.nodes[next].waiting.push(index);
-        self.records[index].replicas.add(self.nodes[next].contact.clone());
-        true
+        let placed = self.records.get(index);
+        let next = placed.and_then(|placed| self.candidates(placed).first().copied());
+        if let Some(node) = next {
+            self.assign_to(index, node);
+        }
+        next.is_some()
     }
 
     fn position(&self, id: NodeId) -> Option<usize> {
         self.nodes.iter().position(|node| node.contact.id == id)
-    }
-
-    fn distance(&self, node: usize, key: Key) -> crate::Distance {
-        self.nodes[node].contact.id.distance(key)
     }
 }
 

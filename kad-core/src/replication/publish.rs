@@ -159,7 +159,7 @@ impl<A: Address> Publish<A> {
         match &self.origin {
             Origin::Due(_) => self.region.contains(key),
             Origin::Application { pin } => {
-                let mut records = self.placement.records().iter();
+                let mut records = self.placement.records.iter();
                 *pin && records.any(|placed| placed.record.key() == key)
             }
         }
@@ -175,7 +175,7 @@ impl<A: Address> Publish<A> {
 
     /// Writes some records to the local store, with their next due time.
     fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
-        let records = self.placement.records();
+        let records = &self.placement.records;
         let entries = indexes.iter().map(|&index| records[index].record.clone().into());
         let entries = entries.collect();
         self.storing = indexes;
@@ -199,7 +199,7 @@ impl<A: Address> Publish<A> {
         if !self.storing.is_empty() {
             return None;
         }
-        let records = self.placement.records().iter().enumerate();
+        let records = self.placement.records.iter().enumerate();
         let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
         let mut settled = settled
             .map(|(index, placed)| (index, self.next_republish(placed)))
@@ -211,7 +211,7 @@ impl<A: Address> Publish<A> {
     }
 
     fn next_republish(&self, placed: &PlacedRecord<A>) -> NextRepublish {
-        match (placed.next_republish(self.placement.quorum()), &self.origin) {
+        match (placed.next_republish(self.placement.policy.quorum), &self.origin) {
             (NextRepublish::Normal, Origin::Due(due)) if due.is_expiring(&placed.record) => {
                 NextRepublish::Expiring
             }
@@ -225,12 +225,12 @@ impl<A: Address> Publish<A> {
             Progress::Assigned => placed.is_settled() && !self.must_write(placed),
             Progress::Unassigned | Progress::Written | Progress::NeedsLookup => true,
         };
-        self.storing.is_empty() && self.placement.records().iter().all(is_complete)
+        self.storing.is_empty() && self.placement.records.iter().all(is_complete)
     }
 
     /// All records of the region or page are stored: continues with the next one.
     fn complete(&mut self) -> Option<QueryAction<A>> {
-        let records = self.placement.records();
+        let records = &self.placement.records;
         match &mut self.origin {
             Origin::Application { .. } => {
                 let mut records = records.iter();
@@ -274,7 +274,7 @@ impl<A: Address> Publish<A> {
             self.placement.add(record);
         }
         self.placement.assign_all();
-        for placed in self.placement.records() {
+        for placed in &self.placement.records {
             let record = &placed.record;
             if placed.progress == Progress::NeedsLookup {
                 republish.unplaced.push(record.clone());
@@ -294,7 +294,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             match self.state {
                 State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
                 State::Pinning => {
-                    let records = self.placement.records().iter().enumerate();
+                    let records = self.placement.records.iter().enumerate();
                     let unasked = records.filter(|(_, placed)| placed.stored.is_none());
                     let indexes: Vec<usize> = unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
                     if !indexes.is_empty() {
@@ -325,7 +325,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
                     self.state = State::Reading;
                     due.pages += 1;
                     // Due records of the rest of the region stay due, and follow next.
-                    due.next_page.within = self.placement.known();
+                    due.next_page.within = self.placement.known;
                     return QueryAction::Store(StoreOp::Due(due.next_page));
                 }
                 State::Reading => return QueryAction::Wait,
@@ -377,7 +377,7 @@ impl<A: Address> QueryTask<A> for Publish<A> {
             due.records += storing.len() as u64;
         }
         for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
-            let Some(placed) = self.placement.record_mut(index) else {
+            let Some(placed) = self.placement.records.get_mut(index) else {
                 continue;
             };
             // A pinned record stays pinned, even if the store failed to write its next due time.
@@ -399,28 +399,19 @@ impl<A: Address> QueryTask<A> for Publish<A> {
         let Origin::Application { pin } = self.origin else {
             return None;
         };
-        let placement = |placed: &PlacedRecord<A>| {
-            let (holders, refused) = placed.replicas.replies();
-            Placement {
-                stored: outcome::Stored {
-                    holders,
-                    refused,
-                    local: placed.is_holder && placed.is_stored(),
-                    pinned: placed.stored.filter(|_| pin),
-                },
-                alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
-            }
+        let records = &self.placement.records;
+        let is_local = |placed: &PlacedRecord<A>| placed.is_holder && placed.is_stored();
+        let placement = |placed: &PlacedRecord<A>| Placement {
+            stored: placed
+                .replicas
+                .outcome(is_local(placed), placed.stored.filter(|_| pin)),
+            alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
         };
-        let placements: Vec<_> = self.placement.records().iter().map(placement).collect();
-        let is_known = |placement: &Placement<A>| {
-            placement.stored.local
-                || !placement.stored.holders.is_empty()
-                || !placement.stored.refused.is_empty()
-        };
-        let is_alone = |placed: &PlacedRecord<A>| placed.progress == Progress::NeedsLookup;
-        let has_result = placements.is_empty()
-            || placements.iter().any(is_known)
-            || self.placement.records().iter().any(is_alone);
+        let placements = records.iter().map(placement).collect();
+        let has_result = records.is_empty()
+            || records.iter().any(|placed| {
+                is_local(placed) || placed.replicas.has_verdicts() || placed.progress == Progress::NeedsLookup
+            });
         let outcome = has_result.then_some(outcome::StoredMany { placements });
         Some(Event::StoredMany(end.with(outcome)))
     }

@@ -15,13 +15,10 @@
 use alloc::vec::Vec;
 
 use crate::message::{MAX_OFFER_HOLDERS, Offered};
-use crate::{Address, Contact, Kind, NodeId, Record, Verdict};
+use crate::{Address, Contact, Kind, NodeId, Record, Verdict, outcome};
 
 /// Replicas of a value that are created at a time, for each existing one.
 const FETCHES_PER_HOLDER: usize = 2;
-
-/// Nodes that have acknowledged a record, and nodes that have refused it, with the reasons.
-pub(crate) type Replies<A> = (Vec<Contact<A>>, Vec<(Contact<A>, Verdict)>);
 
 /// The replicas of one record, in the order in which their nodes were chosen.
 #[derive(Debug)]
@@ -123,13 +120,22 @@ impl<A: Address> Replicas<A> {
         stored.map(|replica| &replica.node)
     }
 
-    /// The nodes that have acknowledged the record, and those that have refused it, with the reasons.
-    pub(crate) fn replies(&self) -> Replies<A> {
+    /// The result for the application, with what the local store has done.
+    pub(crate) fn outcome(&self, local: bool, pinned: Option<Verdict>) -> outcome::Stored<A> {
         let refused = self
             .verdicts()
             .filter(|(_, verdict)| !verdict.is_acknowledgement());
-        let refused = refused.map(|(node, verdict)| (node.clone(), verdict));
-        (self.holders().cloned().collect(), refused.collect())
+        outcome::Stored {
+            holders: self.holders().cloned().collect(),
+            local,
+            pinned,
+            refused: refused.map(|(node, verdict)| (node.clone(), verdict)).collect(),
+        }
+    }
+
+    /// Whether any node has given its final answer.
+    pub(crate) fn has_verdicts(&self) -> bool {
+        self.verdicts().next().is_some()
     }
 
     /// Whether each node has given its final answer or failed.

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::lookup::{LookupConfig, Step};
 use crate::rng::Rng;
-use crate::{NetworkId, Parameters, Rules, UnixTime};
+use crate::{Key, NetworkId, Parameters, Rules, UnixTime};
 
 const K: usize = 4;
 
@@ -39,7 +39,7 @@ fn placement(seed: u64, nodes: usize, me: bool) -> RegionPlacement<u32> {
 
 /// Whether all nodes of all records have replied or failed.
 fn is_settled(placement: &RegionPlacement<u32>) -> bool {
-    placement.records().iter().all(PlacedRecord::is_settled)
+    placement.records.iter().all(PlacedRecord::is_settled)
 }
 
 /// The records of a STORE.
@@ -121,8 +121,8 @@ proptest! {
             placement.on_verdicts(contact.id, &verdicts);
         }
         prop_assert!(is_settled(&placement));
-        for placed in placement.records() {
-            let (mut asked, _) = placed.replicas.replies();
+        for placed in &placement.records {
+            let mut asked = placed.replicas.outcome(false, None).holders;
             let key = placed.record.key();
             let living = (0..nodes).filter(|&node| abilities[node].0).count();
             prop_assert_eq!(asked.len(), living.min(K));
@@ -171,8 +171,8 @@ proptest! {
             .map(|node| (node.contact.address, node.contact.id))
             .filter(|(address, _)| !dead[*address as usize])
             .collect();
-        for placed in placement.records() {
-            let (asked, _) = placed.replicas.replies();
+        for placed in &placement.records {
+            let asked = placed.replicas.outcome(false, None).holders;
             let key = placed.record.key();
             let mut nearest = living.clone();
             nearest.sort_by_key(|(_, id)| id.distance(key));
@@ -211,7 +211,7 @@ fn of_a_region_with_more_nodes_than_were_found_only_the_part_around_the_point_is
         }
         let mut placement = RegionPlacement::new(policy);
         placement.begin(&lookup, Prefix::new(0, length));
-        placement.known().len()
+        placement.known.len()
     };
     let eight = [1, 2, 3, 4, 5, 6, 7, 8];
     assert_eq!(
@@ -243,9 +243,9 @@ fn a_node_has_one_store_at_a_time_and_its_late_answer_counts() {
     assert!(placement.next().is_none() && !is_settled(&placement));
     placement.on_failure(first.id);
     placement.on_verdicts(first.id, &[Verdict::Stored, Verdict::Full]);
-    let replies = |index: usize| placement.records()[index].replicas.replies();
-    assert_eq!(replies(0).0, [first]);
-    assert_eq!(replies(1).1, [(first, Verdict::Full)]);
+    let replies = |index: usize| placement.records[index].replicas.outcome(false, None);
+    assert_eq!(replies(0).holders, [first]);
+    assert_eq!(replies(1).refused, [(first, Verdict::Full)]);
     placement.on_verdicts(second.id, &[Verdict::Stored; MAX_RECORDS]);
     let (next, rest) = placement.next().expect("36 records are left");
     assert_eq!((next.id, records(rest).len()), (second.id, 100 - MAX_RECORDS));
@@ -261,7 +261,7 @@ fn unknown_nodes_and_too_many_verdicts_change_nothing() {
     let (node, _) = placement.next().expect("one node");
     placement.on_verdicts(node.id, &[Verdict::Stored; 9]);
     placement.on_verdicts(node.id, &[Verdict::Full]);
-    assert_eq!(placement.records()[0].replicas.holders().count(), 1);
+    assert_eq!(placement.records[0].replicas.holders().count(), 1);
 }
 
 #[test]
