@@ -123,7 +123,7 @@ mod tests {
         let contacts = vec![referrer];
         machine.query(now(0), Command::Bootstrap { contacts }, &mut out);
         let Some(Output::Request { id, .. }) = out.pop() else {
-            panic!("nobody is asked")
+            panic!("no request is sent")
         };
         let response = Response::Nodes {
             closer: liars,
@@ -203,7 +203,7 @@ mod tests {
         };
         machine.handle(now(1001), answer, &mut out);
         let over = |output: &Output<_>| matches!(output, Output::Event(event) if event.ended().is_some_and(|ended| ended.query == lookup));
-        assert!(out.iter().any(over), "a lookup that may ask nobody ends");
+        assert!(out.iter().any(over), "a lookup without a peer to ask ends");
         assert_eq!(dialled(&mut out), []);
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct PingSchedule {
     next: Instant,
     /// Contacts that last answered before this time were pinged.
     pinged_before: Instant,
-    /// The largest size of the table so far. It never falls, or rounds that were postponed could not all take place in time.
+    /// The largest size of the table so far. It never falls, or postponed rounds could come too late.
     peak_contacts: u32,
 }
 

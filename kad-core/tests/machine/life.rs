@@ -1,5 +1,5 @@
-//! The life of one machine under arbitrary inputs: commands, requests, answers to live and stale ids, wrong kinds of
-//! answers, jumps of both clocks. [`Checked`] judges what comes of each; here is only the malice. The fuzzer includes
+//! A driver that runs one machine under arbitrary inputs: commands, requests, answers to live and stale ids, wrong kinds of
+//! answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer includes
 //! this file.
 
 use std::sync::{Arc, LazyLock};
@@ -15,7 +15,7 @@ use kad_core::{
 const STEPS: usize = 120;
 
 /// Inputs after which a machine that gets no more commands must have ended all of its queries: each ends by its
-/// timeout, a minute away at most, and nothing but silence keeps the clock from getting there.
+/// timeout, a minute away at most, and only responses could keep the clock from getting there.
 const MAX_STEPS_TO_REST: usize = 2_000;
 
 pub(crate) static RECORDS: LazyLock<Vec<Record>> = LazyLock::new(|| {
@@ -341,7 +341,7 @@ impl Choices<'_> {
     }
 }
 
-/// A machine, its clocks, and the ids that its driver has handed out.
+/// A machine, its clocks, and the ids that its driver has chosen.
 pub(crate) struct Driven {
     pub(crate) machine: Checked<u32>,
     pub(crate) now: Now,
@@ -448,7 +448,7 @@ impl Driven {
         self.feed(input);
     }
 
-    /// No peer answers any more: everything must end by itself.
+    /// No peer answers any more: everything must time out.
     fn rest(&mut self) {
         for _ in 0..MAX_STEPS_TO_REST {
             let storing = self.machine.storing().next();
@@ -476,7 +476,7 @@ impl Driven {
     }
 }
 
-/// A whole life of a machine: its trace, and the most effects that one input had.
+/// Runs a machine. Returns its trace, and the most outputs that one input had.
 pub(crate) fn live(bytes: &[u8]) -> (u64, usize) {
     let mut choices = Choices(bytes);
     let now = Now {

@@ -1,4 +1,4 @@
-//! One machine under arbitrary inputs. [`life`] has the inputs, and [`Checked`] judges what comes of them.
+//! One machine under arbitrary inputs. [`life`] has the inputs, and [`Checked`] checks the outputs.
 
 mod life;
 
@@ -100,7 +100,7 @@ fn knock(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
     })
 }
 
-/// How long each contact has been silent.
+/// How long each contact has been idle.
 fn silences(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
     let (now, table) = (driven.now.monotonic, driven.machine.machine().table());
     table
@@ -108,7 +108,7 @@ fn silences(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
         .map(move |entry| (entry.contact.address, now.since(entry.last_seen)))
 }
 
-/// Lets the time come for which the machine waits.
+/// Advances the clock to the deadline of the machine.
 fn tick(driven: &mut Driven) -> Vec<Output<u32>> {
     driven.now.monotonic = driven.machine.deadline();
     driven.feed(Input::Timeout)
@@ -139,7 +139,7 @@ fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
         answer_all(&mut driven, &mut todo, |_| true);
         assert_eq!(driven.machine.machine().table().len(), 400);
         let silences = silences(&driven).map(|(_, silent)| silent);
-        longest = longest.max(silences.max().expect("nobody left"));
+        longest = longest.max(silences.max().expect("the table is not empty"));
     }
     eprintln!("silent for {longest:?} at most; {most} PINGs at once");
     assert!(longest < refresh, "{longest:?}");
@@ -161,13 +161,16 @@ fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
         }
         answer_all(&mut driven, &mut todo, |n| !is_mute(n));
         let heard = silences(&driven).filter(|(n, _)| !is_mute(*n));
-        let longest = heard.map(|(_, silent)| silent).max().expect("nobody left");
+        let longest = heard
+            .map(|(_, silent)| silent)
+            .max()
+            .expect("the table is not empty");
         assert!(longest < refresh, "{longest:?}");
     }
     // A request that does not leave this node says nothing about its recipient. All are asked once, and of those that
     // are left some four times in an interval.
     assert_eq!(driven.machine.machine().table().len(), 200);
-    assert!((40 + 6 * 4 * 8..1000).contains(&asked), "{asked} questions");
+    assert!((40 + 6 * 4 * 8..1000).contains(&asked), "{asked} PINGs");
 }
 
 #[test]
@@ -218,7 +221,7 @@ fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() 
     let silent = member(7);
     let elsewhere = Contact::new(silent.id, 9007);
     while driven.now.monotonic < Instant::ZERO + refresh {
-        // It answers at neither, and asks again whenever we have given up to ask it.
+        // It answers at neither, and asks again whenever the PING to it has timed out.
         let mut todo = tick(&mut driven);
         todo.extend(knock(&mut driven, elsewhere));
         todo.retain(|output| !matches!(output, Output::Request { to, .. } if to.id == silent.id));

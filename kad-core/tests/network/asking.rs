@@ -1,4 +1,4 @@
-//! One question to one contact, and what a series of them finds out about its table.
+//! One request to one contact, and what a series of them shows of its table.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -76,7 +76,7 @@ fn bucket_by_bucket_a_contact_tells_its_whole_table() {
                 break; // All that share more bits were nearer.
             }
         }
-        // Contacts take each other's places meanwhile, and what has just come in waits for its turn to be asked for.
+        // Contacts replace each other meanwhile, and a new one may be in a bucket that was read already.
         let after = known(&world);
         let stayed: BTreeSet<_> = &before & &after;
         assert!(found.is_superset(&stayed), "{:?} are missing", &stayed - &found);
@@ -102,7 +102,7 @@ fn a_question_to_the_dead_ends_unanswered_and_one_to_itself_is_not_asked() {
     assert_eq!(effort.requests, 0);
 }
 
-/// A machine that asks contacts of one address, whose answers are given by hand.
+/// A machine that asks contacts of one address, whose responses the test supplies.
 struct Asker {
     machine: Kademlia<SocketAddr>,
     out: Outbox<SocketAddr>,
@@ -130,7 +130,7 @@ impl Asker {
         })
     }
 
-    /// What the last question came to, after an input if there is one.
+    /// The result of the last request, after an input if there is one.
     fn outcome(
         &mut self,
         input: Option<Input<SocketAddr>>,
@@ -195,7 +195,7 @@ fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
     assert_eq!(asker.ask(victim), None);
     assert_eq!(asker.outcome(None), Some(Err(QueryError::NotAsked)));
     assert_eq!(asker.machine.stats().dials_limited, 1);
-    // One that answered has proven its address, and makes room.
+    // One that answered has proven its address, and no longer counts towards the limit.
     let response = Response::Nodes {
         closer: Vec::new(),
         peer_record: None,

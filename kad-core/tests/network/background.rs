@@ -1,4 +1,4 @@
-//! What a node does unasked comes to an end on slow links and with stores that fail, and starts no more than it must.
+//! Background work ends on slow links and with failing stores, and starts no more queries than needed.
 
 use kad_core::{
     Announcement, Command, Config, Duration, FindValue, Keypair, Kind, Record, Rejection, Request, Response,
@@ -124,7 +124,7 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
     assert!(sent <= 8 * 20 * content as u64, "{sent} bytes in an hour");
 }
 
-/// A worker that announces itself for so long and has it renewed, in a network of 30 nodes.
+/// A worker that announces itself with this lifetime and renews the announcement, in a network of 30 nodes.
 fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
     let mut world = Simulation::joined(seed, 30, &Config::default());
     world.run_for(Duration::from_secs(60));

@@ -1,4 +1,4 @@
-//! Many records of a region are stored together: for less, as well as one by one, and with a word on each.
+//! Many records of a region are stored together: with fewer requests, at the same holders, and with a result for each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Nodes that die without a word.
+//! Nodes that die without notice.
 
 use std::sync::Arc;
 
@@ -126,7 +126,7 @@ fn one_lookup_of_the_own_id_refreshes_the_whole_neighbourhood() {
     let before = refreshes(&world);
     world.run_for(Duration::from_secs(10 * 3600));
     for (node, (after, before)) in refreshes(&world).into_iter().zip(before).enumerate() {
-        // Four looks in an hour, and a sample of the population: about one lookup an hour, not one for each bucket.
+        // Four checks in an hour, and a sample of the network size: about one lookup an hour, not one for each bucket.
         assert!(
             (7..=14).contains(&(after - before)),
             "node {node}: {before} to {after}"

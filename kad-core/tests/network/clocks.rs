@@ -169,7 +169,7 @@ fn a_node_that_slept_while_its_monotonic_clock_stood_still_does_not_take_its_clo
         assert_eq!(told(&mut world, node), []);
         assert!(
             offset(&world, node).is_some(),
-            "node {node} has heard enough others"
+            "node {node} has read enough clocks"
         );
     }
 }

@@ -15,7 +15,7 @@ use crate::simulation::{BEGINNING, Dice};
 
 const NODES: usize = 50;
 
-/// Each packet takes so long there and back.
+/// The round-trip time of every request.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
 /// The sockets of a node, of up to four hosts.

@@ -36,7 +36,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
 }
 
 /// A lookup of a random point: what it took, how many of the true k nearest it found, and how many of what it found was
-/// in the table before, so that no other node had to tell of it.
+/// in the table before, so that no other node had to name it.
 fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
     let target = world.dice.key();
     let nearest = world.nearest(target).into_iter().filter(|&other| other != node);
@@ -74,7 +74,7 @@ fn lookups_of_a_full_table_take_one_hop_and_k_requests() {
         requests += effort.requests;
         elsewhere += 20 - lookup(&mut world, ordinary).2;
     }
-    eprintln!("{requests} requests of 100 lookups; an ordinary node was told of {elsewhere} of 2000 results");
+    eprintln!("{requests} requests of 100 lookups; an ordinary node learned of {elsewhere} of 2000 results");
     assert!(requests <= 2100, "{requests}");
     assert!(elsewhere > 500, "{elsewhere}");
 }

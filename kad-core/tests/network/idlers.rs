@@ -60,7 +60,7 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
             .count();
         let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target: record.key() }).0
         else {
-            panic!("nobody was found")
+            panic!("no node was found")
         };
         let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
         let nearest = world

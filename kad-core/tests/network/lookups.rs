@@ -57,7 +57,7 @@ fn every_lookup_finds_the_true_k_closest() {
 fn every_lookup_is_exact_with_small_buckets() {
     for (seed, k) in [(11, 2), (12, 3), (13, 8)] {
         let mut world = Simulation::joined(seed, 100, &config_of(k));
-        // Few places and many nodes: the first refreshes find those that joined later.
+        // Small buckets and many nodes: the first refreshes find those that joined later.
         world.run_for(Duration::from_secs(1200));
         all_lookups_are_exact(&mut world, 100);
     }
@@ -163,10 +163,7 @@ fn a_node_in_client_mode_enters_no_routing_table() {
     world.run_for(Duration::from_secs(4000));
     for node in &world.nodes {
         for entry in node.machine.machine().table().contacts() {
-            assert!(
-                entry.contact.address < 40,
-                "somebody routes through a read-only node"
-            );
+            assert!(entry.contact.address < 40, "a node routes through a client");
         }
     }
 }
@@ -243,7 +240,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
             panic!("{outcome:?}");
         };
         assert!(!effort.nearest_after.is_zero() && effort.nearest_after <= effort.took);
-        // Or it was given up.
+        // Otherwise its request was abandoned.
         let reached = closest[0].address == nearest[0];
         if round % 2 == 0 && reached {
             waited += 1;

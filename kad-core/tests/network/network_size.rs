@@ -1,4 +1,4 @@
-//! What the nodes of a network think of its size.
+//! The estimates that nodes have of the size of their network.
 
 use std::sync::Arc;
 

@@ -59,7 +59,7 @@ pub(crate) fn put(world: &mut Simulation, node: u32, record: &Record, pin: bool)
             pinned,
             refused,
         }) => {
-            assert_eq!(refused, [], "somebody refused {record:?}");
+            assert_eq!(refused, [], "a node refused {record:?}");
             assert_eq!(pinned.map(|said| said.is_acknowledgement()), pin.then_some(true));
             (holders.iter().map(|contact| contact.address).collect(), local)
         }
@@ -246,7 +246,7 @@ fn a_read_repairs_holders_of_an_older_version() {
     put(&mut world, 5, &first, false);
     let key = first.key();
     let near: Vec<u32> = world.nearest(key).into_iter().take(20).collect();
-    // Only the nearest has heard of the second version.
+    // Only the nearest has the second version.
     let entry = kad_core::StoreEntry {
         record: Ok(second.clone()),
         expected: None,
@@ -282,7 +282,7 @@ fn a_write_that_expects_an_earlier_version_is_a_conflict() {
         enough: usize::MAX,
     };
     let Ok(outcome::Stored { holders, refused, .. }) = world.ask(9, command).0 else {
-        panic!("nobody answered");
+        panic!("no node answered");
     };
     let verdicts: Vec<Verdict> = refused.iter().map(|&(_, verdict)| verdict).collect();
     assert!(verdicts.len() >= 19 && verdicts.iter().all(|v| *v == Verdict::Conflict { current: 1 }));
@@ -361,7 +361,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
             .filter(|event| matches!(event, kad_core::Event::RepublishDue(due) if *due == record))
             .count()
     };
-    // After half of its life, or somewhat sooner.
+    // After half of its lifetime, or somewhat sooner.
     world.run_for(Duration::from_secs(10 * 3600));
     assert_eq!(told(&world), 0);
     world.run_for(Duration::from_secs(3 * 3600));
@@ -402,7 +402,11 @@ fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
         let held = world.nodes[far as usize].shelf.get(&old.slot());
         held.map(|held| (held.record.seq(), held.own))
     };
-    assert_eq!(seq(&world), Some((1, true)), "it is no holder, so nobody told it");
+    assert_eq!(
+        seq(&world),
+        Some((1, true)),
+        "it is no holder, so it got no STORE"
+    );
     world.run_for(Duration::from_secs(13 * 3600));
     assert_eq!(seq(&world), Some((2, true)));
 }
@@ -454,7 +458,7 @@ fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
     world.nodes.iter_mut().for_each(|node| node.shelf.broken = true);
     world.run_for(Duration::from_secs(14 * 3600));
     let stats = world.nodes[5].machine.machine().stats();
-    // Once due, after half of their life, they are tried again with every scan, once a minute.
+    // Once due, after half of their lifetime, they are tried again with every scan, once a minute.
     assert!((1..=4 * 60).contains(&stats.sweeps), "{stats:?}");
 }
 

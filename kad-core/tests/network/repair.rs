@@ -1,4 +1,4 @@
-//! Records stay with those that are responsible for them, and move no more often than they have to.
+//! Records stay at the nodes that are responsible for them, and move no more often than they have to.
 
 use std::sync::Arc;
 
@@ -65,7 +65,7 @@ fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_questions() {
     let after = sum(&world, |stats| stats.records_pulled + stats.records_pushed);
     assert_eq!(before, after);
     let requests = sum(&world, |stats| stats.requests_sent) - requests;
-    // Refreshes included; each of 80 values handed on by one holder of twenty would be twice as many.
+    // Refreshes included; each of 80 values sent on by one holder of twenty would be twice as many.
     assert!(
         requests / 6 / 60 < 250,
         "{requests} requests of 60 nodes in 6 hours"
@@ -206,7 +206,7 @@ fn a_node_that_leaves_gives_its_records_to_those_that_move_up() {
     };
     let before = lacking(&world);
     let Ok(outcome::HandedOff { records: given }) = world.ask(leaving, Command::HandOff).0 else {
-        panic!("it handed nothing over");
+        panic!("the handoff failed");
     };
     // This node's table determines which nodes become holders, part by part.
     let after = lacking(&world);

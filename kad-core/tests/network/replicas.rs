@@ -71,7 +71,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
     }
     world.run_for(4 * HOUR);
-    let reader = world.living().last().expect("somebody lives");
+    let reader = world.living().last().expect("some node is alive");
     for record in &records {
         let (ranks, replicas) = (ranks(&world, record), record.replicas().of(20));
         let nearest = ranks.iter().filter(|&&rank| rank < replicas).count();

@@ -79,7 +79,7 @@ fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
         let asker = (node + 1) % 50;
         let Ok(outcome::Closest(closest)) = world.ask(asker, Command::FindNode { target: id.to_key() }).0
         else {
-            panic!("nobody was found")
+            panic!("no node was found")
         };
         assert_eq!(closest[0].id, id, "seed {seed}");
     }
@@ -152,7 +152,7 @@ fn a_contact_that_answers_as_a_client_is_removed_at_once() {
     world.run_for(Duration::from_secs(1));
     // A peer that has had no request from the node, and so has not seen the change of mode.
     let asker = (0..10).find(|&node| node != 3 && knows(&world, node, id));
-    let asker = asker.expect("a node does not tell everybody that it only asks");
+    let asker = asker.expect("some peer does not know yet that it is a client");
     let outcome = world.ask::<outcome::Pong<_>>(asker, Command::Ping { contact }).0;
     assert_eq!(outcome, Err(QueryError::Refused));
     assert!(!knows(&world, asker, id));
@@ -184,7 +184,7 @@ fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own
         assert!(copies >= K - 1, "{copies} copies");
     }
     assert!(holds(&world, 7, &own));
-    // It takes nothing any more, and what it has kept is still published.
+    // It stores nothing any more, and still republishes its pinned records.
     let before = world.nodes[7].shelf.len();
     for n in 100..130_u8 {
         put(&mut world, 1, &immutable(&[n; 9], now, DAY), false);
@@ -200,7 +200,7 @@ fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
     let now = world.unix();
     turn(&mut world, 7, true);
     world.run_for(Duration::from_secs(60));
-    // It would be the nearest if it served: what it has not handed over when it ceased to.
+    // It would be the nearest in server mode, and has not handed this record off.
     let near = |world: &Simulation, record: &Record| {
         let own = world.id(7).distance(record.key());
         let nearest = world.nearest(record.key())[0];
@@ -340,7 +340,7 @@ fn a_role_that_is_said_again_changes_nothing() {
     alone.feed(Input::Role { client_mode: true });
     assert!(
         alone.out.is_empty() && alone.machine.is_client(),
-        "it knows nobody"
+        "it has no contacts"
     );
     let target = Key::default();
     alone.feed(Input::Request {

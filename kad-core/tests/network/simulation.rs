@@ -16,7 +16,7 @@ use crate::store::TestStore;
 /// When the simulated world begins, on its wall clocks.
 pub(crate) const BEGINNING: u64 = 1_800_000_000;
 
-/// More events than any test here needs; a run that goes beyond does not come to rest.
+/// More events than any test here needs; a run that goes beyond does not terminate.
 const MAX_EVENTS: u64 = 20_000_000;
 
 /// How a query has ended, and what it took.
@@ -43,7 +43,7 @@ impl Dice {
     }
 }
 
-/// One node of the simulation; its address is its place.
+/// One node of the simulation; its address is its index.
 pub(crate) struct Node {
     pub(crate) machine: Checked<u32>,
     pub(crate) shelf: TestStore,
@@ -123,7 +123,7 @@ struct Asked {
     id: RequestId,
     sent: Instant,
     timed: bool,
-    /// What the asker was when it asked.
+    /// The mode of the requester when it sent the request.
     client_mode: bool,
 }
 
@@ -425,7 +425,7 @@ impl Simulation {
         );
     }
 
-    /// Feeds an input to a node and carries out what comes of it.
+    /// Feeds an input to a node and carries out its outputs.
     pub(crate) fn feed(&mut self, place: u32, input: Input<u32>) {
         let (now, mut out) = (self.clocks_of(place), Outbox::new());
         self.nodes[place as usize].machine.handle(now, input, &mut out);

@@ -20,7 +20,7 @@ pub(crate) struct TestStore {
     pub(crate) broken: bool,
     /// Whether it refuses each record by itself.
     pub(crate) refuses: bool,
-    /// Whether there is no room for further records of others.
+    /// Whether it refuses further records of others as full.
     pub(crate) full: bool,
     /// Signs the node's own announcements again when they are due, as a driver does.
     pub(crate) owner: Option<Keypair>,

@@ -1,4 +1,4 @@
-//! Perfect networks, drawn from a seed, and what one node makes of them.
+//! The estimates of one node in ideal networks that are generated from a seed.
 
 extern crate std;
 

@@ -17,14 +17,14 @@ const K: usize = 8;
 const ROUND_TRIP: Duration = Duration::from_millis(5);
 const START: UnixTime = UnixTime::from_secs(1_000_000);
 
-/// The machine and what surrounds it.
+/// The machine and its driver.
 struct Bench {
     machine: Kademlia<u32>,
     now: Now,
     out: Outbox<u32>,
     /// Answers under way, by the time at which they come.
     coming: BTreeMap<(Instant, u64), Input<u32>>,
-    /// Whose answers never come, and whose STOREs take so long.
+    /// The peers that never answer, and the time that STOREs take at others.
     dead: BTreeSet<NodeId>,
     disks: BTreeMap<NodeId, Duration>,
     /// How long a STORE takes on the uplink of the machine, where they queue; `None` if they leave at once.
@@ -71,7 +71,7 @@ impl Bench {
         bench
     }
 
-    /// What came of a command.
+    /// Runs a command to its end.
     fn run<T: Outcome<u32>>(&mut self, command: Command<u32>) -> (Result<T, QueryError>, QueryStats) {
         let query = self.machine.query(self.now, command, &mut self.out);
         self.carry_out();
@@ -258,7 +258,7 @@ fn a_put_next_to_the_dead_waits_until_a_store_and_a_ping_are_late() {
             .machine
             .table()
             .get(*id)
-            .expect("nobody is thrown out so soon");
+            .expect("no contact is removed so soon");
         assert_eq!(entry.failures, 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The plan against a table that is a list, an oracle that looks at every contact at every step, and chance.
+//! The schedule against a model: a list of contacts with random events, checked at every step.
 
 use alloc::vec::Vec;
 
@@ -57,7 +57,7 @@ impl Model {
     }
 
     fn add(&mut self, behaviour: Behaviour) {
-        // Or one that is mute would be asked again, in the place of those that were heard of at the same moment.
+        // Or one that is mute would be asked again, instead of those that answered at the same moment.
         let alone = Duration::from_micros(u64::from(behaviour == Behaviour::Mute));
         self.run(alone);
         self.contacts.push(Known {

@@ -178,7 +178,7 @@ fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took
 
 #[test]
 fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer() {
-    /// An honest peer behind six that say for ever that all parts differ, a second after each question.
+    /// An honest peer behind six that say for ever that all parts differ, a second after each request.
     const HONEST: u32 = 7;
     let all = records(30);
     let round = |n: u32| {
