@@ -477,7 +477,7 @@ impl Driven {
 }
 
 /// Runs a machine. Returns its trace, and the most outputs that one input had.
-pub(crate) fn live(bytes: &[u8]) -> (u64, usize) {
+pub(crate) fn run(bytes: &[u8]) -> (u64, usize) {
     let mut choices = Choices(bytes);
     let now = Now {
         monotonic: Instant::from_micros(1_000_000),

@@ -10,7 +10,7 @@ use kad_core::{
     Output, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
 };
 
-use self::life::{Driven, RECORDS, live};
+use self::life::{Driven, RECORDS, run};
 
 const CASES: u64 = 10_000;
 
@@ -26,7 +26,7 @@ fn bytes(seed: u64) -> Vec<u8> {
 
 #[test]
 fn no_sequence_of_inputs_breaks_the_contract() {
-    let most = (0..CASES).map(|seed| live(&bytes(seed)).1).max();
+    let most = (0..CASES).map(|seed| run(&bytes(seed)).1).max();
     eprintln!("{most:?} effects of one input at most");
     assert!(most > Some(20), "these lives are too quiet to prove anything");
 }
@@ -34,14 +34,14 @@ fn no_sequence_of_inputs_breaks_the_contract() {
 #[test]
 fn the_same_inputs_give_the_same_outputs() {
     for seed in 0..500 {
-        assert_eq!(live(&bytes(seed)), live(&bytes(seed)), "seed {seed}");
+        assert_eq!(run(&bytes(seed)), run(&bytes(seed)), "seed {seed}");
     }
 }
 
 #[test]
 fn arbitrary_bytes_as_a_driver() {
     bolero::check!().with_iterations(2_000).for_each(|bytes: &[u8]| {
-        live(bytes);
+        run(bytes);
     });
 }
 
@@ -65,7 +65,7 @@ fn the_clock_may_stand_at_the_end_of_time() {
 }
 
 /// A machine that knows the contacts at the addresses 0 to `contacts`, half of them in each of two wide buckets.
-fn who_knows(contacts: u32) -> Driven {
+fn with_contacts(contacts: u32) -> Driven {
     let mut config = Config::default();
     config.table = config.table.with_wide(&[200, 200]);
     let now = Now {
@@ -76,8 +76,8 @@ fn who_knows(contacts: u32) -> Driven {
     let mut driven = Driven { machine, now, ids: 0 };
     for n in 0..contacts {
         driven.now.monotonic = driven.now.monotonic + Duration::from_micros(1);
-        let mut todo = knock(&mut driven, member(n));
-        answer_all(&mut driven, &mut todo, |_| true);
+        let mut outputs_left = send_request(&mut driven, member(n));
+        answer_all(&mut driven, &mut outputs_left, |_| true);
     }
     assert_eq!(driven.machine.machine().table().len(), contacts as usize);
     driven
@@ -89,7 +89,7 @@ fn member(n: u32) -> Contact<u32> {
 }
 
 /// A peer sends a request, so the state machine learns of it.
-fn knock(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
+fn send_request(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     driven.feed(Input::Request {
         from,
@@ -101,7 +101,7 @@ fn knock(driven: &mut Driven, from: Contact<u32>) -> Vec<Output<u32>> {
 }
 
 /// How long each contact has been idle.
-fn silences(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
+fn idle_times(driven: &Driven) -> impl Iterator<Item = (u32, Duration)> {
     let (now, table) = (driven.now.monotonic, driven.machine.machine().table());
     table
         .contacts()
@@ -131,15 +131,15 @@ fn pings(outputs: &[Output<u32>]) -> usize {
 fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
     let refresh = Config::default().refresh;
     // All contacts were seen at almost the same time, and no other requests go to them.
-    let mut driven = who_knows(400);
+    let mut driven = with_contacts(400);
     let (mut longest, mut most) = (Duration::ZERO, 0);
     while driven.now.monotonic < Instant::ZERO + 24 * refresh {
-        let mut todo = tick(&mut driven);
-        most = most.max(pings(&todo));
-        answer_all(&mut driven, &mut todo, |_| true);
+        let mut outputs_left = tick(&mut driven);
+        most = most.max(pings(&outputs_left));
+        answer_all(&mut driven, &mut outputs_left, |_| true);
         assert_eq!(driven.machine.machine().table().len(), 400);
-        let silences = silences(&driven).map(|(_, silent)| silent);
-        longest = longest.max(silences.max().expect("the table is not empty"));
+        let idle_times = idle_times(&driven).map(|(_, silent)| silent);
+        longest = longest.max(idle_times.max().expect("the table is not empty"));
     }
     eprintln!("silent for {longest:?} at most; {most} PINGs at once");
     assert!(longest < refresh, "{longest:?}");
@@ -149,19 +149,19 @@ fn no_contact_is_silent_for_a_refresh_however_wide_the_buckets_are() {
 #[test]
 fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
     let refresh = Config::default().refresh;
-    let mut driven = who_knows(200);
+    let mut driven = with_contacts(200);
     let is_mute = |n: u32| n.is_multiple_of(5);
     let mut asked = 0;
     while driven.now.monotonic < Instant::ZERO + 8 * refresh {
-        let mut todo = tick(&mut driven);
-        for output in &todo {
+        let mut outputs_left = tick(&mut driven);
+        for output in &outputs_left {
             if let Output::Request { to, request, .. } = output {
                 asked += usize::from(*request == Request::Ping && is_mute(to.address));
             }
         }
-        answer_all(&mut driven, &mut todo, |n| !is_mute(n));
-        let heard = silences(&driven).filter(|(n, _)| !is_mute(*n));
-        let longest = heard
+        answer_all(&mut driven, &mut outputs_left, |n| !is_mute(n));
+        let answering = idle_times(&driven).filter(|(n, _)| !is_mute(*n));
+        let longest = answering
             .map(|(_, silent)| silent)
             .max()
             .expect("the table is not empty");
@@ -176,15 +176,15 @@ fn contacts_that_cannot_be_asked_delay_no_others_and_are_retried() {
 #[test]
 fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
     let refresh = Config::default().refresh;
-    let mut driven = who_knows(200);
+    let mut driven = with_contacts(200);
     let refuses = |n: u32| n.is_multiple_of(5);
     while driven.now.monotonic < Instant::ZERO + refresh + refresh / 3 {
-        let mut todo = tick(&mut driven);
-        while let Some(output) = todo.pop() {
+        let mut outputs_left = tick(&mut driven);
+        while let Some(output) = outputs_left.pop() {
             match output {
                 Output::Request { id, to, .. } if refuses(to.address) => {
                     let (response, rtt) = (Response::Rejected(Rejection::Busy), None);
-                    todo.extend(driven.feed(Input::Response { id, response, rtt }));
+                    outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
                 }
                 other => answer_all(&mut driven, &mut vec![other], |n| !refuses(n)),
             }
@@ -199,15 +199,15 @@ fn contacts_that_only_refuse_are_gone_after_a_refresh_and_a_quarter() {
 #[test]
 fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
     let refresh = Config::default().refresh;
-    let mut driven = who_knows(30);
+    let mut driven = with_contacts(30);
     let dead = member(7);
     let mut questions = 0;
     while driven.now.monotonic < Instant::ZERO + refresh {
-        let mut todo = tick(&mut driven);
+        let mut outputs_left = tick(&mut driven);
         let is_of_dead = |output: &Output<u32>| matches!(output, Output::Request { to, .. } if *to == dead);
-        questions += todo.iter().filter(|output| is_of_dead(output)).count();
-        todo.retain(|output| !is_of_dead(output));
-        answer_all(&mut driven, &mut todo, |_| true);
+        questions += outputs_left.iter().filter(|output| is_of_dead(output)).count();
+        outputs_left.retain(|output| !is_of_dead(output));
+        answer_all(&mut driven, &mut outputs_left, |_| true);
     }
     let table = driven.machine.machine().table();
     assert_eq!((table.len(), table.get(dead.id)), (29, None));
@@ -217,15 +217,15 @@ fn a_silent_contact_is_asked_twice_and_is_gone_after_a_refresh() {
 #[test]
 fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() {
     let refresh = Config::default().refresh;
-    let mut driven = who_knows(30);
+    let mut driven = with_contacts(30);
     let silent = member(7);
     let elsewhere = Contact::new(silent.id, 9007);
     while driven.now.monotonic < Instant::ZERO + refresh {
         // It answers at neither, and asks again whenever the PING to it has timed out.
-        let mut todo = tick(&mut driven);
-        todo.extend(knock(&mut driven, elsewhere));
-        todo.retain(|output| !matches!(output, Output::Request { to, .. } if to.id == silent.id));
-        answer_all(&mut driven, &mut todo, |_| true);
+        let mut outputs_left = tick(&mut driven);
+        outputs_left.extend(send_request(&mut driven, elsewhere));
+        outputs_left.retain(|output| !matches!(output, Output::Request { to, .. } if to.id == silent.id));
+        answer_all(&mut driven, &mut outputs_left, |_| true);
     }
     let table = driven.machine.machine().table();
     assert_eq!((table.len(), table.get(silent.id)), (29, None));
@@ -235,12 +235,12 @@ fn a_contact_that_sends_from_another_address_is_still_pinged_at_its_known_one() 
 /// asked as well.
 #[test]
 fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
-    let mut driven = who_knows(30);
+    let mut driven = with_contacts(30);
     let original = member(7);
     let copy = Contact::new(original.id, 9007);
     for round in 0..3 {
         let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
-        let mut todo = driven.feed(Input::Request {
+        let mut outputs_left = driven.feed(Input::Request {
             from: copy,
             authenticated: true,
             client_mode: true,
@@ -248,13 +248,13 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
             request,
         });
         let target = original.id.to_key();
-        todo.extend(driven.query(Command::FindNode { target }));
+        outputs_left.extend(driven.query(Command::FindNode { target }));
         let mut is_looked_for = false;
-        while let Some(output) = todo.pop() {
+        while let Some(output) = outputs_left.pop() {
             match output {
                 Output::Request { id, to, .. } if to.id == original.id => {
                     let (response, rtt) = (Response::Rejected(Rejection::ClientMode), None);
-                    todo.extend(driven.feed(Input::Response { id, response, rtt }));
+                    outputs_left.extend(driven.feed(Input::Response { id, response, rtt }));
                 }
                 Output::Event(Event::ContactMoved { from, to }) => {
                     assert_eq!((from, to), (original, copy));
@@ -275,7 +275,7 @@ fn a_client_with_the_key_of_a_contact_removes_nothing_from_the_table() {
 
 #[test]
 fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
-    let mut driven = who_knows(30);
+    let mut driven = with_contacts(30);
     let contact = member(7);
     let (reply_to, request) = (ReplyId(driven.next_id()), Request::Ping);
     let _ = driven.feed(Input::Request {
@@ -291,13 +291,13 @@ fn a_contact_that_has_moved_and_is_in_client_mode_leaves_the_table() {
 
 #[test]
 fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
-    let mut driven = who_knows(30);
-    let strangers = 32;
-    for n in 0..strangers {
-        assert_eq!(pings(&knock(&mut driven, member(1000 + n))), 1);
+    let mut driven = with_contacts(30);
+    let unknown_peers = 32;
+    for n in 0..unknown_peers {
+        assert_eq!(pings(&send_request(&mut driven, member(1000 + n))), 1);
     }
     assert_eq!(
-        pings(&knock(&mut driven, member(1000 + strangers))),
+        pings(&send_request(&mut driven, member(1000 + unknown_peers))),
         0,
         "no limit"
     );
@@ -324,10 +324,10 @@ fn unknown_peers_that_delay_pings_do_not_keep_the_dead_in_the_table() {
 }
 
 /// Answers what the machine asks, with no news; what it asks those at other addresses than these never leaves it.
-fn answer_all(driven: &mut Driven, todo: &mut Vec<Output<u32>>, is_heard: impl Fn(u32) -> bool) {
-    while let Some(output) = todo.pop() {
+fn answer_all(driven: &mut Driven, outputs_left: &mut Vec<Output<u32>>, is_reachable: impl Fn(u32) -> bool) {
+    while let Some(output) = outputs_left.pop() {
         let input = match output {
-            Output::Request { id, to, .. } if !is_heard(to.address) => Input::Failure {
+            Output::Request { id, to, .. } if !is_reachable(to.address) => Input::Failure {
                 id,
                 failure: Failure::Local,
             },
@@ -354,7 +354,7 @@ fn answer_all(driven: &mut Driven, todo: &mut Vec<Output<u32>>, is_heard: impl F
             },
             _ => continue,
         };
-        todo.extend(driven.feed(input));
+        outputs_left.extend(driven.feed(input));
     }
 }
 
@@ -375,7 +375,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
         let from = Contact::new(NodeId::from_limbs([0, 0, 0, 1 + round % 2]), 1 + round as u32 % 2);
         let request = Request::Ping;
         let reply_to = ReplyId(driven.next_id());
-        let mut todo = driven.feed(Input::Request {
+        let mut outputs_left = driven.feed(Input::Request {
             from,
             authenticated: true,
             client_mode: false,
@@ -383,8 +383,8 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
             request,
         });
         let (key, kind, read) = (old.key(), Kind::Mutable, Read::Quorum(2));
-        todo.extend(driven.query(Command::FindValue { key, kind, read }));
-        while let Some(output) = todo.pop() {
+        outputs_left.extend(driven.query(Command::FindValue { key, kind, read }));
+        while let Some(output) = outputs_left.pop() {
             let input = match output {
                 Output::Request { id, to, request } => {
                     let record = if to.address == 1 { &old } else { &new };
@@ -415,7 +415,7 @@ fn reads_that_end_quickly_do_not_pile_up_repairs() {
                 },
                 _ => continue,
             };
-            todo.extend(driven.feed(input));
+            outputs_left.extend(driven.feed(input));
         }
     }
     assert!((2..=4).contains(&repairs), "{repairs} repairs in flight");

@@ -12,8 +12,13 @@ use kad_core::{
 
 use crate::simulation::Simulation;
 
-fn told(world: &mut Simulation, asker: u32, contact: Contact<u32>, target: Key) -> Vec<Contact<u32>> {
-    let (outcome, effort) = world.ask(asker, Command::Ask { contact, target });
+fn contacts_of(
+    world: &mut Simulation,
+    requester: u32,
+    contact: Contact<u32>,
+    target: Key,
+) -> Vec<Contact<u32>> {
+    let (outcome, effort) = world.ask(requester, Command::Ask { contact, target });
     let Ok(outcome::Contacts { closer, took }) = outcome else {
         panic!("{outcome:?}");
     };
@@ -26,22 +31,22 @@ fn told(world: &mut Simulation, asker: u32, contact: Contact<u32>, target: Key) 
 fn only_the_given_contact_is_asked_and_it_returns_the_nearest_of_its_table() {
     let mut world = Simulation::joined(201, 80, &Config::default());
     for round in 0..40 {
-        let (asker, asked) = (round, 79 - round);
-        let (contact, target) = (world.contact(asked), world.dice.key());
+        let (requester, asked) = (round, 79 - round);
+        let (contact, target) = (world.contact(asked), world.rng.key());
         let mut scratch = ClosestScratch::default();
         let table = world.nodes[asked as usize].machine.machine().table();
         let nearest = table.closest(target, 26, &mut scratch);
         let nearest = nearest
             .map(|entry| *entry.contact)
-            .filter(|known| known.address != asker);
+            .filter(|known| known.address != requester);
         let expected: Vec<_> = nearest.take(25).collect();
         // k and a quarter more, the fastest first from where it is.
-        let mut nearest = told(&mut world, asker, contact, target);
+        let mut nearest = contacts_of(&mut world, requester, contact, target);
         nearest.sort_by_key(|known| known.id.distance(target));
         assert_eq!(nearest, expected);
         // Like any peer that answers, it is in the table now, with its round trip, unless its bucket was full.
-        let table = world.nodes[asker as usize].machine.machine().table();
-        let bucket = contact.id.distance(world.id(asker).to_key()).leading_zeros();
+        let table = world.nodes[requester as usize].machine.machine().table();
+        let bucket = contact.id.distance(world.id(requester).to_key()).leading_zeros();
         let entry = table.get(contact.id);
         assert!(entry.is_some() || !table.has_room(bucket));
         assert!(entry.is_none_or(|entry| entry.rtt.is_some()));
@@ -56,7 +61,7 @@ fn flipped(id: NodeId, index: u32) -> Key {
 }
 
 #[test]
-fn bucket_by_bucket_a_contact_tells_its_whole_table() {
+fn bucket_by_bucket_a_contact_returns_its_whole_table() {
     let mut world = Simulation::joined(202, 200, &Config::default());
     for asked in 1..20 {
         let contact = world.contact(asked);
@@ -68,7 +73,7 @@ fn bucket_by_bucket_a_contact_tells_its_whole_table() {
         let before = known(&world);
         let mut found = BTreeSet::new();
         for index in 0..256 {
-            let closer = told(&mut world, 0, contact, flipped(contact.id, index));
+            let closer = contacts_of(&mut world, 0, contact, flipped(contact.id, index));
             let shares = |known: &Contact<u32>| known.id.distance(contact.id.to_key()).leading_zeros();
             let beyond = closer.iter().any(|known| shares(known) < index);
             found.extend(closer.iter().map(|known| known.id));
@@ -85,31 +90,31 @@ fn bucket_by_bucket_a_contact_tells_its_whole_table() {
 }
 
 #[test]
-fn a_question_to_the_dead_ends_unanswered_and_one_to_itself_is_not_asked() {
+fn a_request_to_a_dead_peer_ends_unanswered_and_one_to_the_node_itself_is_not_sent() {
     let mut world = Simulation::joined(203, 30, &Config::default());
     world.kill(4);
     world.kill(5);
-    let stranger = Contact::new(world.dice.key().to_node_id(), 6);
-    for contact in [world.contact(4), world.contact(5), stranger] {
-        let target = world.dice.key();
+    let unknown = Contact::new(world.rng.key().to_node_id(), 6);
+    for contact in [world.contact(4), world.contact(5), unknown] {
+        let target = world.rng.key();
         let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
         assert_eq!(outcome, Err(QueryError::Unanswered));
         assert_eq!((effort.requests, effort.failures), (1, 1));
     }
-    let (contact, target) = (world.contact(1), world.dice.key());
+    let (contact, target) = (world.contact(1), world.rng.key());
     let (outcome, effort) = world.ask::<outcome::Contacts<_>>(1, Command::Ask { contact, target });
     assert_eq!(outcome, Err(QueryError::NotAsked));
     assert_eq!(effort.requests, 0);
 }
 
 /// A machine that asks contacts of one address, whose responses the test supplies.
-struct Asker {
+struct Requester {
     machine: Kademlia<SocketAddr>,
     out: Outbox<SocketAddr>,
     asked: u64,
 }
 
-impl Asker {
+impl Requester {
     fn new() -> Self {
         let machine = Kademlia::new(NodeId::default(), Arc::new(Config::default()), 1, Now::default());
         let (out, asked) = (Outbox::new(), 0);
@@ -158,14 +163,14 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
         rejected(Rejection::Unsupported),
         Response::Pong { unix, observed },
     ];
-    let mut asker = Asker::new();
+    let mut requester = Requester::new();
     let failed = |error| Some(Err(error));
     for response in refused {
-        let id = asker
+        let id = requester
             .ask([10, 0, 0, 1])
             .expect("private addresses are not rationed");
         let rtt = None;
-        let outcome = asker.outcome(Some(Input::Response { id, response, rtt }));
+        let outcome = requester.outcome(Some(Input::Response { id, response, rtt }));
         assert_eq!(outcome, failed(QueryError::Refused));
     }
     for (failure, error) in [
@@ -175,38 +180,38 @@ fn a_peer_that_refuses_is_distinguished_from_a_silent_one() {
         (Failure::Malformed, QueryError::Refused),
         (Failure::Local, QueryError::NotAsked),
     ] {
-        let id = asker
+        let id = requester
             .ask([10, 0, 0, 1])
             .expect("private addresses are not rationed");
-        let outcome = asker.outcome(Some(Input::Failure { id, failure }));
+        let outcome = requester.outcome(Some(Input::Failure { id, failure }));
         assert_eq!(outcome, failed(error), "{failure:?}");
     }
 }
 
 #[test]
 fn requests_to_one_host_are_limited_like_all_dials_to_unverified_addresses() {
-    let mut asker = Asker::new();
+    let mut requester = Requester::new();
     let victim = [198, 18, 0, 1];
     let mut ids = Vec::new();
     for _ in 0..4 {
-        ids.push(asker.ask(victim).expect("four at a time"));
-        assert_eq!(asker.outcome(None), None);
+        ids.push(requester.ask(victim).expect("four at a time"));
+        assert_eq!(requester.outcome(None), None);
     }
-    assert_eq!(asker.ask(victim), None);
-    assert_eq!(asker.outcome(None), Some(Err(QueryError::NotAsked)));
-    assert_eq!(asker.machine.stats().dials_limited, 1);
+    assert_eq!(requester.ask(victim), None);
+    assert_eq!(requester.outcome(None), Some(Err(QueryError::NotAsked)));
+    assert_eq!(requester.machine.stats().dials_limited, 1);
     // One that answered has proven its address, and no longer counts towards the limit.
     let response = Response::Nodes {
         closer: Vec::new(),
         peer_record: None,
     };
     let rtt = Some(Duration::from_millis(3));
-    let told = asker.outcome(Some(Input::Response {
+    let result = requester.outcome(Some(Input::Response {
         id: ids[0],
         response,
         rtt,
     }));
     let (closer, took) = (Vec::new(), Duration::from_millis(3));
-    assert_eq!(told, Some(Ok(outcome::Contacts { closer, took })));
-    assert!(asker.ask(victim).is_some());
+    assert_eq!(result, Some(Ok(outcome::Contacts { closer, took })));
+    assert!(requester.ask(victim).is_some());
 }

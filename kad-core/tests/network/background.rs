@@ -21,7 +21,7 @@ fn chunks(world: &Simulation, count: u8) -> Vec<Record> {
 }
 
 /// Gives a node records of its own that are due now.
-fn keep_due(world: &mut Simulation, node: u32, records: &[Record]) {
+fn pin_due(world: &mut Simulation, node: u32, records: &[Record]) {
     let now = world.unix();
     let op = StoreOp::Put {
         entries: records.iter().cloned().map(Into::into).collect(),
@@ -30,7 +30,7 @@ fn keep_due(world: &mut Simulation, node: u32, records: &[Record]) {
         source: Source::UNKNOWN,
         sender: None,
     };
-    let reply = world.nodes[node as usize].shelf.carry_out(op, now);
+    let reply = world.nodes[node as usize].store.carry_out(op, now);
     assert!(matches!(reply, StoreReply::Put(_)));
 }
 
@@ -40,7 +40,7 @@ fn large_records_that_all_holders_lack_are_republished_for_little_more_than_thei
         let mut world = Simulation::joined(801, 60, &Config::default());
         world.run_for(Duration::from_secs(60));
         let records = chunks(&world, 200);
-        keep_due(&mut world, 7, &records);
+        pin_due(&mut world, 7, &records);
         let contacts = world.nodes[7].machine.machine().table().len();
         world.nodes[7].uplink.rate = Some(megabits * MEGABIT);
         let before = world.nodes[7].uplink.sent;
@@ -110,14 +110,14 @@ fn a_store_that_refuses_each_write_is_asked_for_due_records_once_a_minute() {
             source: Source::UNKNOWN,
             sender: None,
         };
-        world.nodes[5].shelf.carry_out(op, due);
+        world.nodes[5].store.carry_out(op, due);
     }
-    let shelf = &mut world.nodes[5].shelf;
-    (shelf.refuses, shelf.scans) = (true, 0);
+    let store = &mut world.nodes[5].store;
+    (store.refuses, store.scans) = (true, 0);
     let sent = world.nodes[5].uplink.sent;
     world.run_for(HOUR);
     // One to see what is due, and one for each region of own records.
-    let (scans, sent) = (world.nodes[5].shelf.scans, world.nodes[5].uplink.sent - sent);
+    let (scans, sent) = (world.nodes[5].store.scans, world.nodes[5].uplink.sent - sent);
     assert!(scans <= 200, "{scans} scans in an hour");
     // What it cannot note it sends again every ten minutes.
     let content: usize = records[4..].iter().map(|record| record.as_bytes().len()).sum();
@@ -136,7 +136,7 @@ fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
         payload: Some(b"here"),
     };
     let record = Record::provider(&owner, &announcement, &rules(), now).expect("a fair record");
-    world.nodes[5].shelf.owner = Some(owner);
+    world.nodes[5].store.owner = Some(owner);
     put(&mut world, 5, &record, true);
     (world, record)
 }
@@ -145,7 +145,7 @@ fn worker(seed: u64, lifetime: Duration) -> (Simulation, Record) {
 fn naming(world: &Simulation, record: &Record) -> usize {
     let now = world.unix();
     let names = |node: &&crate::simulation::Node| {
-        let held = node.shelf.get(&record.slot());
+        let held = node.store.get(&record.slot());
         held.is_some_and(|held| held.record.expiry() > now)
     };
     world.nodes.iter().filter(names).count()
@@ -229,7 +229,7 @@ fn records_that_are_republished_over_a_stalled_line_reach_all_of_the_nearest() {
         let mut world = Simulation::stalled(seed, 60, |_| vec![0, 1, 2]);
         let value = |number: u8| immutable(&[number], world.unix(), DAY);
         let records: Vec<Record> = (0..20).map(value).collect();
-        keep_due(&mut world, 9, &records);
+        pin_due(&mut world, 9, &records);
         world.run_for(Duration::from_secs(300));
         for record in &records {
             let holders = (0..60).filter(|&node| holds(&world, node, record)).count();

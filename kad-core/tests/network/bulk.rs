@@ -28,16 +28,16 @@ fn put_many(
     pin: bool,
 ) -> (Vec<Placement<u32>>, Vec<QueryStats>) {
     let mut regions: BTreeMap<Prefix, Vec<usize>> = BTreeMap::new();
-    for (place, record) in records.iter().enumerate() {
+    for (index, record) in records.iter().enumerate() {
         regions
             .entry(region_of(world, node, record.key()))
             .or_default()
-            .push(place);
+            .push(index);
     }
     let (mut all, mut efforts) = (BTreeMap::new(), Vec::new());
     for places in regions.into_values() {
         for places in places.chunks(MAX_BULK) {
-            let records = places.iter().map(|&place| records[place].clone()).collect();
+            let records = places.iter().map(|&index| records[index].clone()).collect();
             let command = Command::StoreMany { records, pin };
             let (Ok(outcome::StoredMany { placements }), effort) = world.ask(node, command) else {
                 panic!("nothing was stored");
@@ -90,8 +90,8 @@ fn many_records_take_a_tenth_of_the_requests_and_lie_as_well_as_those_stored_one
     assert!(alone <= 12, "{alone} want lookups of their own");
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
-        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
-        assert_eq!((told, placement.stored.refused.len()), (20, 0));
+        let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
+        assert_eq!((reported, placement.stored.refused.len()), (20, 0));
         assert!(
             placement
                 .stored
@@ -113,8 +113,8 @@ fn dead_holders_are_replaced_and_live_ones_are_reported_by_id() {
     let records = values(&world, 200);
     let (placements, _) = put_many(&mut world, 7, &records, false);
     for (record, placement) in records.iter().zip(&placements) {
-        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
-        assert!(told >= 19, "{told} copies");
+        let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
+        assert!(reported >= 19, "{reported} copies");
         assert!(
             placement
                 .stored
@@ -136,7 +136,7 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
         pin: false,
     };
     let query = world.command(7, command);
-    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.shelf.len()).sum() };
+    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
@@ -148,16 +148,16 @@ fn holders_that_die_while_they_are_sent_records_are_made_up_for_without_waiting_
     assert!(effort.took < Duration::from_secs(2), "{effort:?}");
     let sent = |(_, placement): &(&Record, &Placement<u32>)| !placement.alone;
     for (record, placement) in records.iter().zip(&placements).filter(sent) {
-        let told = placement.stored.holders.len() + usize::from(placement.stored.local);
-        assert_eq!(told, 20, "copies of {record:?}");
+        let reported = placement.stored.holders.len() + usize::from(placement.stored.local);
+        assert_eq!(reported, 20, "copies of {record:?}");
     }
 }
 
 #[test]
-fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
+fn a_node_that_cannot_pin_reports_it_for_single_and_bulk_writes() {
     let mut world = Simulation::joined(607, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
-    world.nodes[7].shelf.broken = true;
+    world.nodes[7].store.broken = true;
     let records = values(&world, 100);
     let (placements, _) = put_many(&mut world, 7, &records, true);
     assert!(
@@ -183,7 +183,7 @@ fn a_node_that_cannot_keep_what_it_stores_says_so_of_one_and_of_many() {
         assert!(holders.len() >= 5);
         assert_eq!(pinned, pin.then_some(Verdict::Failed));
     }
-    world.nodes[7].shelf.broken = false;
+    world.nodes[7].store.broken = false;
     let (placements, _) = put_many(&mut world, 7, &records, true);
     let is_kept = |placement: &Placement<u32>| {
         placement
@@ -200,14 +200,14 @@ fn a_node_whose_disk_is_broken_refuses_all_and_costs_no_record_its_other_holders
     world.run_for(Duration::from_secs(60));
     let broken: Vec<u32> = (10..20).collect();
     for &node in &broken {
-        world.nodes[node as usize].shelf.broken = true;
+        world.nodes[node as usize].store.broken = true;
     }
     let records = values(&world, 100);
     let (placements, _) = put_many(&mut world, 7, &records, false);
     let mut refusals = 0;
     for placement in &placements {
         refusals += placement.stored.refused.len();
-        let is_broken = |place: u32| broken.contains(&place);
+        let is_broken = |index: u32| broken.contains(&index);
         assert!(
             placement
                 .stored
@@ -235,9 +235,9 @@ fn a_node_whose_disk_is_broken_refuses_all_and_costs_no_record_its_other_holders
 /// How many of these records of a node's own are due within the hour.
 fn soon_due(world: &Simulation, node: u32, records: &[Record]) -> usize {
     let at = world.unix() + Duration::from_secs(3600);
-    let shelf = &world.nodes[node as usize].shelf;
+    let store = &world.nodes[node as usize].store;
     let due = |record: &&Record| {
-        shelf
+        store
             .get(&record.slot())
             .is_some_and(|held| held.own && held.due < at)
     };
@@ -245,7 +245,7 @@ fn soon_due(world: &Simulation, node: u32, records: &[Record]) -> usize {
 }
 
 #[test]
-fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
+fn records_pinned_in_bulk_are_republished_and_soon_if_too_few_accepted_them() {
     let mut world = Simulation::joined(604, 40, &Config::default());
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 150);
@@ -256,10 +256,10 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
             .all(|placement| placement.stored.holders.len() >= 19)
     );
     let pinned = |world: &Simulation| {
-        let shelf = &world.nodes[7].shelf;
+        let store = &world.nodes[7].store;
         records
             .iter()
-            .filter(|record| shelf.get(&record.slot()).is_some_and(|held| held.own))
+            .filter(|record| store.get(&record.slot()).is_some_and(|held| held.own))
             .count()
     };
     assert_eq!(pinned(&world), 150);
@@ -267,7 +267,7 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
     assert_eq!(soon(&world), 0);
 
     for node in (0..40).filter(|&node| node != 7) {
-        world.nodes[node as usize].shelf.broken = true;
+        world.nodes[node as usize].store.broken = true;
     }
     let (refused, _) = put_many(&mut world, 7, &records, true);
     assert!(
@@ -277,12 +277,12 @@ fn what_is_kept_in_bulk_is_swept_and_what_too_few_took_is_soon_stored_again() {
     );
     assert_eq!(soon(&world), 150);
     for node in 0..40 {
-        world.nodes[node as usize].shelf.broken = false;
+        world.nodes[node as usize].store.broken = false;
     }
     let before = world.nodes[7].machine.machine().stats().records_swept;
     world.run_for(Duration::from_secs(1200));
-    let swept = world.nodes[7].machine.machine().stats().records_swept - before;
-    assert!(swept >= 150, "{swept} were stored again");
+    let republished = world.nodes[7].machine.machine().stats().records_swept - before;
+    assert!(republished >= 150, "{republished} were stored again");
     assert_eq!(soon(&world), 0);
 }
 
@@ -311,12 +311,12 @@ fn records_of_all_regions_in_one_command_are_stored_region_by_region() {
 fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
     let mut world = Simulation::joined(608, 600, &Config::default());
     // The first nodes joined when there were few, and believe that there still are.
-    let told = world.nodes[3]
+    let reported = world.nodes[3]
         .machine
         .machine()
         .network_size()
         .map(|found| found.nodes);
-    assert!(told < Some(300), "{told:?}");
+    assert!(reported < Some(300), "{reported:?}");
     let records = values(&world, 300);
     let (placements, efforts) = put_many(&mut world, 3, &records, false);
     let requests: u32 = efforts.iter().map(|effort| effort.requests).sum();
@@ -337,14 +337,14 @@ fn in_a_network_that_has_grown_since_all_holders_are_found_nevertheless() {
 }
 
 #[test]
-fn a_sweep_in_a_network_that_has_grown_since_reaches_all_holders() {
+fn republishing_in_a_network_that_has_grown_since_reaches_all_holders() {
     let mut world = Simulation::joined(609, 500, &Config::default());
-    let told = world.nodes[3]
+    let reported = world.nodes[3]
         .machine
         .machine()
         .network_size()
         .map(|found| found.nodes);
-    assert!(told < Some(250), "{told:?}");
+    assert!(reported < Some(250), "{reported:?}");
     let records = values(&world, 60);
     let now = world.unix();
     let op = StoreOp::Put {
@@ -354,7 +354,7 @@ fn a_sweep_in_a_network_that_has_grown_since_reaches_all_holders() {
         source: Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[3].shelf.carry_out(op, now);
+    world.nodes[3].store.carry_out(op, now);
     // Due records are checked once a minute, and apparent Sybil clusters need some more lookups after that.
     world.run_for(Duration::from_secs(240));
     let copies: usize = records.iter().map(|record| well_placed(&world, record)).sum();
@@ -364,7 +364,7 @@ fn a_sweep_in_a_network_that_has_grown_since_reaches_all_holders() {
 }
 
 #[test]
-fn a_node_without_contacts_keeps_what_it_is_given_and_nothing_is_stored_at_once() {
+fn a_node_without_contacts_holds_its_records_and_an_empty_bulk_write_ends_at_once() {
     let mut world = Simulation::joined(606, 1, &Config::default());
     let records = values(&world, 70);
     let (placements, efforts) = put_many(&mut world, 0, &records, false);
@@ -385,7 +385,7 @@ fn a_bulk_that_is_cancelled_stores_no_more() {
     let records = values(&world, 200);
     let command = Command::StoreMany { records, pin: false };
     let (_, query) = world.command(7, command);
-    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.shelf.len()).sum() };
+    let copies = |world: &Simulation| -> usize { world.nodes.iter().map(|node| node.store.len()).sum() };
     while copies(&world) == 0 {
         world.run_for(Duration::from_millis(1));
     }
@@ -400,19 +400,19 @@ fn repetitions(seed: u64, odd: &[u32], config: &Config, full: bool) -> u64 {
     let mut world = Simulation::new(seed);
     let (median_rtt, config) = (Arc::new(Config::default()), Arc::new(config.clone()));
     for node in 0..10 {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let is_odd = odd.contains(&node);
         world.add(id, if is_odd { &config } else { &median_rtt });
-        world.nodes[node as usize].shelf.full = is_odd && full;
+        world.nodes[node as usize].store.full = is_odd && full;
     }
     world.join_all();
     world.run_for(Duration::from_secs(60));
     let records = values(&world, 20);
     put_many(&mut world, 7, &records, true);
     world.run_for(DAY);
-    let swept = world.nodes[7].machine.machine().stats().records_swept;
-    assert!(swept >= 20, "{swept} were stored again");
-    swept / 20
+    let republished = world.nodes[7].machine.machine().stats().records_swept;
+    assert!(republished >= 20, "{republished} were stored again");
+    republished / 20
 }
 
 #[test]
@@ -482,12 +482,12 @@ fn a_node_that_pins_many_older_versions_catches_up_with_a_few_at_a_time() {
             source: Source::UNKNOWN,
             sender: None,
         };
-        world.nodes[node].shelf.carry_out(op, now);
+        world.nodes[node].store.carry_out(op, now);
     }
     let newest = |world: &Simulation| {
-        let shelf = &world.nodes[7].shelf;
+        let store = &world.nodes[7].store;
         let held = versions(2).filter(|record| {
-            shelf
+            store
                 .get(&record.slot())
                 .is_some_and(|held| held.record == *record)
         });

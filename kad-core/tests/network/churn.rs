@@ -8,11 +8,11 @@ use crate::simulation::Simulation;
 
 /// Which of the true k nearest were found. The ten nearest must all be there. Responses also list dead nodes, which
 /// displace nodes at the edge of the region, so a few of the other ten may be missing.
-fn found_of_nearest(world: &mut Simulation, asker: u32) -> (usize, Duration) {
-    let target = world.dice.key();
+fn found_of_nearest(world: &mut Simulation, requester: u32) -> (usize, Duration) {
+    let target = world.rng.key();
     let nearest = world.nearest(target).into_iter();
-    let truth: Vec<u32> = nearest.filter(|&node| node != asker).take(20).collect();
-    let (outcome, effort) = world.ask(asker, Command::FindNode { target });
+    let truth: Vec<u32> = nearest.filter(|&node| node != requester).take(20).collect();
+    let (outcome, effort) = world.ask(requester, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
@@ -31,8 +31,8 @@ fn lookups_survive_the_sudden_death_of_a_quarter() {
         let mut world = Simulation::joined(seed, 120, &Config::default());
         let dead: Vec<u32> = (0..120).filter(|node| node % 4 == 3).collect();
         dead.iter().for_each(|&node| world.kill(node));
-        for asker in (0..120).step_by(4) {
-            let (found, took) = found_of_nearest(&mut world, asker);
+        for requester in (0..120).step_by(4) {
+            let (found, took) = found_of_nearest(&mut world, requester);
             assert!(took < Duration::from_secs(20), "{took:?}");
             (right, all) = (right + found, all + 20);
         }
@@ -100,17 +100,17 @@ fn half_of_a_network_may_come_and_go() {
     let config = world.nodes[0].config.clone();
     for round in 0..6 {
         for _ in 0..5 {
-            let victim = world.dice.below(world.nodes.len() as u64) as u32;
+            let victim = world.rng.below(world.nodes.len() as u64) as u32;
             world.kill(victim);
-            let id = world.dice.key().to_node_id();
+            let id = world.rng.key().to_node_id();
             let newcomer = world.add(id, &config);
             let through = world.living().nth(3).expect("most live");
             let contacts = vec![world.contact(through)];
             let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
         }
         world.run_for(Duration::from_secs(1800));
-        let asker = world.living().nth(round).expect("most live");
-        found_of_nearest(&mut world, asker);
+        let requester = world.living().nth(round).expect("most live");
+        found_of_nearest(&mut world, requester);
     }
 }
 
@@ -144,7 +144,7 @@ fn a_node_that_has_just_died_delays_neither_joins_nor_lookups_of_other_nodes() {
     let is_silent = |world: &Simulation, node: u32| world.id(node).to_key().to_limbs()[3] % 2 == 1;
     let dead = (1..6).find(|&node| is_silent(&world, node)).unwrap();
     world.kill(dead);
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
     world.command(newcomer, Command::Bootstrap { contacts });
@@ -169,7 +169,7 @@ fn in_a_small_network_a_client_that_asks_has_the_dead_found() {
     world.run_for(Duration::from_secs(120));
     let mut config = Config::default();
     config.client_mode = true;
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let client = world.add(id, &Arc::new(config));
     let contacts = vec![world.contact(0)];
     world.command(client, Command::Bootstrap { contacts });

@@ -14,7 +14,7 @@ fn offset(world: &Simulation, node: u32) -> Option<i64> {
 }
 
 /// What a node has reported about its clock since the last call.
-fn told(world: &mut Simulation, node: u32) -> Vec<Event<u32>> {
+fn clock_events(world: &mut Simulation, node: u32) -> Vec<Event<u32>> {
     let events = std::mem::take(&mut world.nodes[node as usize].events);
     let is_of_clock = |event: &Event<u32>| matches!(event, Event::ClockOff { .. } | Event::ClockRight);
     events.into_iter().filter(is_of_clock).collect()
@@ -32,21 +32,21 @@ fn with_wrong_clock(seed: u64, ahead: i64) -> Simulation {
 fn only_the_node_whose_clock_is_15_minutes_off_reports_an_offset() {
     for (seed, ahead) in [(701, QUARTER), (702, -QUARTER)] {
         let mut world = with_wrong_clock(seed, ahead);
-        let told_of = told(&mut world, 5);
+        let events = clock_events(&mut world, 5);
         assert!(
-            matches!(told_of[..], [Event::ClockOff { offset }] if (offset + ahead).abs() <= 1),
-            "{told_of:?}"
+            matches!(events[..], [Event::ClockOff { offset }] if (offset + ahead).abs() <= 1),
+            "{events:?}"
         );
         for node in 0..40 {
             let expected = if node == 5 { -ahead } else { 0 };
             let offset = offset(&world, node).expect("it knows enough others");
             assert!((offset - expected).abs() <= 1, "{offset} s of node {node}");
-            assert_eq!(told(&mut world, node), []);
+            assert_eq!(clock_events(&mut world, node), []);
         }
         // The clock is corrected.
         world.nodes[5].clock_offset = 0;
         world.run_for(Duration::from_secs(600));
-        assert_eq!(told(&mut world, 5), [Event::ClockRight]);
+        assert_eq!(clock_events(&mut world, 5), [Event::ClockRight]);
         // Clock readings are sent in whole seconds, so the median is accurate to one second, as above.
         let offset = offset(&world, 5).expect("it knows enough others");
         assert!(offset.abs() <= 1, "{offset} s");
@@ -122,7 +122,7 @@ fn a_quarter_of_a_network_that_lies_about_its_clocks_causes_no_report() {
         let mut world = Simulation::new(seed);
         let config = Arc::new(Config::default());
         for node in 0..40 {
-            let id = world.dice.key().to_node_id();
+            let id = world.rng.key().to_node_id();
             world.add(id, &config);
             world.nodes[node].clock_offset = if node % 4 == 1 { lie } else { 0 };
         }
@@ -131,7 +131,7 @@ fn a_quarter_of_a_network_that_lies_about_its_clocks_causes_no_report() {
         for node in (0..40).filter(|node| node % 4 != 1) {
             let offset = offset(&world, node).expect("it knows enough others");
             assert!(offset.abs() <= 1, "{offset} s of node {node}");
-            assert_eq!(told(&mut world, node), []);
+            assert_eq!(clock_events(&mut world, node), []);
         }
     }
 }
@@ -141,16 +141,19 @@ fn a_clock_that_jumps_back_is_noticed_within_a_minute_or_so_and_one_that_jumps_a
 {
     let mut world = Simulation::joined(709, 30, &Config::default());
     world.run_for(Duration::from_secs(3600));
-    told(&mut world, 3);
+    clock_events(&mut world, 3);
     let mut before = 0;
     for (ahead, off) in [(86_400, true), (20, false), (-3_000, true), (0, false)] {
         world.nodes[3].clock_offset = ahead;
         world.run_for(Duration::from_secs(if ahead < before { 90 } else { 300 }));
         before = ahead;
-        let told = told(&mut world, 3);
+        let clock_events = clock_events(&mut world, 3);
         match off {
-            true => assert!(matches!(told[..], [Event::ClockOff { .. }]), "{ahead}: {told:?}"),
-            false => assert_eq!(told, [Event::ClockRight], "{ahead}"),
+            true => assert!(
+                matches!(clock_events[..], [Event::ClockOff { .. }]),
+                "{ahead}: {clock_events:?}"
+            ),
+            false => assert_eq!(clock_events, [Event::ClockRight], "{ahead}"),
         }
     }
 }
@@ -166,7 +169,7 @@ fn a_node_that_slept_while_its_monotonic_clock_stood_still_does_not_take_its_clo
         assert!((0..30).all(|node| offset(&world, node).is_none_or(|offset| offset.abs() <= 1)));
     }
     for node in 0..30 {
-        assert_eq!(told(&mut world, node), []);
+        assert_eq!(clock_events(&mut world, node), []);
         assert!(
             offset(&world, node).is_some(),
             "node {node} has read enough clocks"
@@ -185,9 +188,9 @@ fn the_clocks_of_a_whole_network_may_be_years_ahead_for_a_minute_and_no_record_i
     put(&mut world, 7, &record, false);
     let holders: Vec<u32> = (0..40).filter(|&node| holds(&world, node, &record)).collect();
     assert!(holders.len() >= 19);
-    let (ahead, span) = ELEVEN_YEARS;
+    let (ahead, duration) = ELEVEN_YEARS;
     world.clock_offset = ahead;
-    world.run_for(span);
+    world.run_for(duration);
     world.clock_offset = 0;
     world.run_for(Duration::from_secs(300));
     assert!(holders.iter().all(|&node| holds(&world, node, &record)));
@@ -197,9 +200,9 @@ fn the_clocks_of_a_whole_network_may_be_years_ahead_for_a_minute_and_no_record_i
 fn a_node_that_starts_without_a_network_and_years_ahead_removes_no_record() {
     let mut world = Simulation::new(713);
     let now = world.unix();
-    let (ahead, span) = ELEVEN_YEARS;
+    let (ahead, duration) = ELEVEN_YEARS;
     world.clock_offset = ahead;
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let node = world.add(id, &Arc::new(Config::default()));
     let record = immutable(b"of a day", now, DAY);
     let op = StoreOp::Put {
@@ -209,8 +212,8 @@ fn a_node_that_starts_without_a_network_and_years_ahead_removes_no_record() {
         source: Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[node as usize].shelf.carry_out(op, now);
-    world.run_for(span);
+    world.nodes[node as usize].store.carry_out(op, now);
+    world.run_for(duration);
     assert!(holds(&world, node, &record));
     world.clock_offset = 0;
     world.run_for(Duration::from_secs(300));

@@ -11,7 +11,7 @@ use kad_core::{
 
 use crate::records::{DAY, immutable};
 use crate::refusals::{K, few_holders};
-use crate::simulation::{BEGINNING, Dice};
+use crate::simulation::{BEGINNING, Rng};
 
 const NODES: usize = 50;
 
@@ -28,28 +28,28 @@ impl Address for Sockets {
     }
 
     fn all_groups(&self) -> [Option<AddressGroups>; MAX_HOSTS] {
-        core::array::from_fn(|place| self.0.get(place).and_then(Address::groups))
+        core::array::from_fn(|index| self.0.get(index).and_then(Address::groups))
     }
 }
 
-fn node(dice: &mut Dice, host: [u8; 4]) -> Contact<Sockets> {
-    Contact::new(dice.key().to_node_id(), Sockets(vec![(host, 4000).into()]))
+fn node(rng: &mut Rng, host: [u8; 4]) -> Contact<Sockets> {
+    Contact::new(rng.key().to_node_id(), Sockets(vec![(host, 4000).into()]))
 }
 
 /// Fifty honest nodes that know each other, of which the nearest hold each value, and a liar.
 struct World {
-    dice: Dice,
+    rng: Rng,
     honest: Vec<Contact<Sockets>>,
     liar: Contact<Sockets>,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut dice = Dice(seed);
-        let honest = (0..NODES).map(|n| node(&mut dice, [45, n as u8 + 2, 0, 1]));
+        let mut rng = Rng(seed);
+        let honest = (0..NODES).map(|n| node(&mut rng, [45, n as u8 + 2, 0, 1]));
         let honest = honest.collect();
-        let liar = node(&mut dice, [66, 1, 0, 1]);
-        Self { dice, honest, liar }
+        let liar = node(&mut rng, [66, 1, 0, 1]);
+        Self { rng, honest, liar }
     }
 
     fn nearest(&self, target: Key, count: usize) -> Vec<Contact<Sockets>> {
@@ -67,7 +67,12 @@ impl World {
             let sockets = Sockets(hosts.iter().map(|host| host.address.0[0]).collect());
             for _ in 0..5 {
                 let [first, ..] = target.to_limbs();
-                let id = NodeId::from_limbs([first, self.dice.roll(), self.dice.roll(), self.dice.roll()]);
+                let id = NodeId::from_limbs([
+                    first,
+                    self.rng.next_u64(),
+                    self.rng.next_u64(),
+                    self.rng.next_u64(),
+                ]);
                 lies.push(Contact::new(id, sockets.clone()));
             }
         }
@@ -116,8 +121,8 @@ impl World {
             unix: UnixTime::from_secs(BEGINNING),
         };
         let begin = now.monotonic;
-        let id = self.dice.key().to_node_id();
-        let mut client = Kademlia::new(id, Arc::new(config), self.dice.roll(), now);
+        let id = self.rng.key().to_node_id();
+        let mut client = Kademlia::new(id, Arc::new(config), self.rng.next_u64(), now);
         let (mut out, mut coming) = (Outbox::new(), BTreeMap::new());
         client.query(now, Command::Bootstrap { contacts }, &mut out);
         let (key, kind, read) = (record.key(), Kind::Immutable, Read::First);

@@ -18,7 +18,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
     config.table = config.table.full(DEFAULT_FULL_CONTACTS);
     let mut nodes = Vec::new();
     for config in [config, ordinary] {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let node = world.add(id, &Arc::new(config));
         let contacts = vec![world.contact(0)];
         let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
@@ -28,7 +28,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
         unreachable!("two were added")
     };
     for member in (0..MEMBERS).chain([ordinary]) {
-        let (contact, target) = (world.contact(member), world.dice.key());
+        let (contact, target) = (world.contact(member), world.rng.key());
         let (outcome, _) = world.ask(full, Command::Ask { contact, target });
         assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }
@@ -38,7 +38,7 @@ fn world(seed: u64) -> (Simulation, u32, u32) {
 /// A lookup of a random point: what it took, how many of the true k nearest it found, and how many of what it found was
 /// in the table before, so that no other node had to name it.
 fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
-    let target = world.dice.key();
+    let target = world.rng.key();
     let nearest = world.nearest(target).into_iter().filter(|&other| other != node);
     let truth: Vec<u32> = nearest.take(20).collect();
     let table = world.nodes[node as usize].machine.machine().table();
@@ -48,8 +48,8 @@ fn lookup(world: &mut Simulation, node: u32) -> (QueryStats, usize, usize) {
         panic!("{outcome:?}")
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
-    let right = truth.iter().filter(|place| found.contains(place)).count();
-    let one_hop = found.iter().filter(|place| known.contains(place)).count();
+    let right = truth.iter().filter(|index| found.contains(index)).count();
+    let one_hop = found.iter().filter(|index| known.contains(index)).count();
     (effort, right, one_hop)
 }
 

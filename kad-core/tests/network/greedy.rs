@@ -89,7 +89,7 @@ fn a_newcomer_is_pinged_while_eight_hosts_answer_no_ping() {
 }
 
 #[test]
-fn offers_of_one_host_leave_room_for_others_and_the_surplus_is_asked_for_its_bytes() {
+fn offers_of_one_host_do_not_block_others_and_the_surplus_is_asked_for_its_bytes() {
     let mut node = Node::new();
     let mut offer = |from| {
         let (key, expiry, holders) = (Key::default(), UnixTime::from_secs(60), Vec::new());
@@ -127,7 +127,7 @@ fn a_peer_fetches_records_only_after_it_has_answered_as_a_server() {
 }
 
 #[test]
-fn wrong_addresses_from_one_host_leave_room_for_the_right_one() {
+fn wrong_addresses_from_one_host_do_not_displace_the_right_one() {
     let (liars, honest, target) = ([peer(11, 1), peer(12, 1), peer(13, 1)], peer(14, 2), peer(1, 3));
     let seeds = liars.into_iter().chain([honest]).map(Into::into);
     let mut lookup = Lookup::new(

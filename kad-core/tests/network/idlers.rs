@@ -9,34 +9,34 @@ use crate::refusals::{K, any_record, few_holders};
 use crate::simulation::Simulation;
 
 /// A network in which every third node but the first stores nothing for others.
-fn with_idlers(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> bool) {
-    let is_idler = |node: u32| node % 3 == 1;
+fn with_non_storing(seed: u64, nodes: usize) -> (Simulation, impl Fn(u32) -> bool) {
+    let stores_nothing = |node: u32| node % 3 == 1;
     let mut world = Simulation::new(seed);
     let storing = Arc::new(few_holders());
     let mut idle = few_holders();
     idle.stores = false;
     let idle = Arc::new(idle);
     for node in 0..nodes as u32 {
-        let id = world.dice.key().to_node_id();
-        world.add(id, if is_idler(node) { &idle } else { &storing });
+        let id = world.rng.key().to_node_id();
+        world.add(id, if stores_nothing(node) { &idle } else { &storing });
     }
     world.join_all();
-    (world, is_idler)
+    (world, stores_nothing)
 }
 
 /// The nodes nearest to a key that should hold its records.
-fn holders(world: &Simulation, key: Key, is_idler: impl Fn(u32) -> bool) -> Vec<u32> {
+fn holders(world: &Simulation, key: Key, stores_nothing: impl Fn(u32) -> bool) -> Vec<u32> {
     let nearest = world.nearest(key).into_iter();
-    nearest.filter(|&node| !is_idler(node)).take(K).collect()
+    nearest.filter(|&node| !stores_nothing(node)).take(K).collect()
 }
 
 #[test]
 fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_lookups() {
-    let (mut world, is_idler) = with_idlers(608, 90);
+    let (mut world, stores_nothing) = with_non_storing(608, 90);
     let mut found_holders = 0;
     for _ in 0..60 {
         let record = any_record(&mut world);
-        let node = world.dice.below(90) as u32;
+        let node = world.rng.below(90) as u32;
         let command = Command::Store {
             record: record.clone(),
             expected: None,
@@ -49,11 +49,11 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
         assert!(
             refused
                 .iter()
-                .all(|(who, why)| is_idler(who.address) && *why == Verdict::StoresNothing)
+                .all(|(who, why)| stores_nothing(who.address) && *why == Verdict::StoresNothing)
         );
         let copies = (0..90).filter(|&node| holds(&world, node, &record)).count();
         assert!(copies >= K, "{copies} copies");
-        let holders = holders(&world, record.key(), &is_idler);
+        let holders = holders(&world, record.key(), &stores_nothing);
         found_holders += holders
             .iter()
             .filter(|&&holder| holds(&world, holder, &record))
@@ -77,15 +77,15 @@ fn those_that_store_nothing_for_others_are_passed_over_by_writers_and_asked_by_l
         60 * K
     );
     world.run_for(Duration::from_secs(2 * 3600));
-    for node in (0..90).filter(|&node| is_idler(node)) {
+    for node in (0..90).filter(|&node| stores_nothing(node)) {
         let stats = world.nodes[node as usize].machine.machine().stats();
-        assert_eq!((world.nodes[node as usize].shelf.len(), stats.repairs), (0, 0));
+        assert_eq!((world.nodes[node as usize].store.len(), stats.repairs), (0, 0));
     }
 }
 
 #[test]
-fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take() {
-    let (mut world, is_idler) = with_idlers(609, 90);
+fn republishing_replaces_nodes_that_store_nothing_by_the_next_nearest() {
+    let (mut world, stores_nothing) = with_non_storing(609, 90);
     let records: Vec<Record> = (0..30).map(|_| any_record(&mut world)).collect();
     for record in &records {
         let command = Command::Store {
@@ -98,13 +98,13 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
     }
     // All nodes except the publisher lose their records.
     for node in 1..90 {
-        world.nodes[node].shelf = crate::store::TestStore::default();
+        world.nodes[node].store = crate::store::TestStore::default();
     }
     world.run_for(Duration::from_secs(13 * 3600));
     assert!(world.nodes[0].machine.machine().stats().sweeps > 0);
     let mut copies = 0;
     for record in &records {
-        let holders = holders(&world, record.key(), &is_idler);
+        let holders = holders(&world, record.key(), &stores_nothing);
         copies += holders
             .iter()
             .filter(|&&holder| holds(&world, holder, record))
@@ -120,7 +120,7 @@ fn a_sweep_gives_to_the_next_nearest_what_those_that_store_nothing_do_not_take()
 
 #[test]
 fn a_node_that_stores_nothing_says_so_to_peers_that_compare() {
-    let (mut world, _) = with_idlers(610, 2);
+    let (mut world, _) = with_non_storing(610, 2);
     let parts = vec![(kad_core::Prefix::ALL.into(), kad_core::Fingerprint::default())];
     let fetch = Request::Fetch {
         segment: kad_core::Prefix::ALL.into(),

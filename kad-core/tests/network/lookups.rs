@@ -16,32 +16,32 @@ fn config_of(k: u16) -> Config {
 /// Looks up random points and ids from random nodes, and compares each result with the true nearest nodes.
 fn all_lookups_are_exact(world: &mut Simulation, lookups: usize) {
     for _ in 0..lookups {
-        let asker = world.dice.below(world.nodes.len() as u64) as u32;
-        let target = match world.dice.below(2) {
-            0 => world.dice.key(),
+        let requester = world.rng.below(world.nodes.len() as u64) as u32;
+        let target = match world.rng.below(2) {
+            0 => world.rng.key(),
             _ => {
-                let node = world.dice.below(world.nodes.len() as u64) as u32;
+                let node = world.rng.below(world.nodes.len() as u64) as u32;
                 world.id(node).to_key()
             }
         };
-        a_lookup_is_exact(world, asker, target);
+        a_lookup_is_exact(world, requester, target);
     }
 }
 
-fn a_lookup_is_exact(world: &mut Simulation, asker: u32, target: Key) {
-    let k = world.nodes[asker as usize].config.k;
+fn a_lookup_is_exact(world: &mut Simulation, requester: u32, target: Key) {
+    let k = world.nodes[requester as usize].config.k;
     let truth: Vec<u32> = world
         .nearest(target)
         .into_iter()
-        .filter(|&node| node != asker)
+        .filter(|&node| node != requester)
         .take(k)
         .collect();
-    let (outcome, effort) = world.ask(asker, Command::FindNode { target });
+    let (outcome, effort) = world.ask(requester, Command::FindNode { target });
     let Ok(outcome::Closest(closest)) = outcome else {
         panic!("{outcome:?}");
     };
     let found: Vec<u32> = closest.iter().map(|contact| contact.address).collect();
-    assert_eq!(found, truth, "node {asker} looks for {target:?}");
+    assert_eq!(found, truth, "node {requester} looks for {target:?}");
     assert!(!effort.timed_out);
 }
 
@@ -75,8 +75,8 @@ fn every_lookup_is_exact_in_a_small_keyspace() {
     }
     world.join_all();
     for target in 0..64 {
-        let asker = (target % 20) as u32;
-        a_lookup_is_exact(&mut world, asker, Key::from_limbs([0, 0, 0, target]));
+        let requester = (target % 20) as u32;
+        a_lookup_is_exact(&mut world, requester, Key::from_limbs([0, 0, 0, target]));
     }
 }
 
@@ -91,7 +91,7 @@ fn disjoint_paths_find_the_same_nodes() {
 #[test]
 fn one_contact_is_enough_to_join() {
     let mut world = Simulation::joined(41, 60, &Config::default());
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(37)];
     let (outcome, _) = world.ask(newcomer, Command::Bootstrap { contacts });
@@ -109,17 +109,17 @@ fn one_contact_is_enough_to_join() {
     assert_eq!(joined.count(), 1);
     // The others know it too, once their probes are answered.
     world.run_for(Duration::from_secs(2));
-    for asker in [3, 17, 59] {
-        a_lookup_is_exact(&mut world, asker, id.to_key());
+    for requester in [3, 17, 59] {
+        a_lookup_is_exact(&mut world, requester, id.to_key());
     }
 }
 
 #[test]
 fn a_node_without_contacts_says_so() {
     let mut world = Simulation::new(51);
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let alone = world.add(id, &Arc::new(Config::default()));
-    let target = world.dice.key();
+    let target = world.rng.key();
     let (closest, effort) = world.ask::<outcome::Closest<_>>(alone, Command::FindNode { target });
     assert_eq!((closest, effort.requests), (Err(QueryError::NoContacts), 0));
     let (joined, effort) =
@@ -131,7 +131,7 @@ fn a_node_without_contacts_says_so() {
 fn bootstrap_from_the_dead_ends_unanswered() {
     let mut world = Simulation::joined(52, 3, &Config::default());
     let (id, dead) = (
-        world.dice.key().to_node_id(),
+        world.rng.key().to_node_id(),
         vec![world.contact(1), world.contact(2)],
     );
     world.kill(1);
@@ -149,7 +149,7 @@ fn a_node_in_client_mode_enters_no_routing_table() {
     let config = Arc::new(config);
     let first = world.contact(0);
     for _ in 0..5 {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let reader = world.add(id, &config);
         let _ = world.ask::<outcome::Bootstrapped>(
             reader,
@@ -194,9 +194,9 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 fn all_lookups(world: &mut Simulation) {
-    for asker in 0..5 {
-        let target = world.dice.key();
-        let _ = world.ask::<outcome::Closest<_>>(asker, Command::FindNode { target });
+    for requester in 0..5 {
+        let target = world.rng.key();
+        let _ = world.ask::<outcome::Closest<_>>(requester, Command::FindNode { target });
     }
 }
 
@@ -219,13 +219,13 @@ fn idle_nodes_stay_quiet() {
 }
 
 #[test]
-fn a_lookup_tells_when_the_nearest_had_answered() {
+fn a_lookup_reports_when_the_nearest_had_answered() {
     let mut world = Simulation::joined(21, 60, &config_of(8));
     let (late, mut waited) = (Duration::from_millis(120), 0);
     for round in 0..40 {
-        let target = world.dice.key();
+        let target = world.rng.key();
         let nearest = world.nearest(target);
-        let asker = nearest[30];
+        let requester = nearest[30];
         // In every second round the nearest peer is slow; in the other rounds, all other peers that must answer are.
         let slow = if round % 2 == 0 {
             &nearest[..1]
@@ -235,7 +235,7 @@ fn a_lookup_tells_when_the_nearest_had_answered() {
         for &node in slow {
             world.nodes[node as usize].remote = late;
         }
-        let (outcome, effort) = world.ask(asker, Command::FindNode { target });
+        let (outcome, effort) = world.ask(requester, Command::FindNode { target });
         let Ok(outcome::Closest(closest)) = outcome else {
             panic!("{outcome:?}");
         };

@@ -61,10 +61,10 @@ fn under_churn(config: &Config) -> (usize, usize) {
     world.run_for(Duration::from_secs(60));
     let config = world.nodes[0].config.clone();
     for _ in 0..100 {
-        let pick = world.dice.below(200) as usize;
+        let pick = world.rng.below(200) as usize;
         let victim = world.living().nth(pick).expect("as many live");
         world.kill(victim);
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let newcomer = world.add(id, &config);
         let through = world.living().next().expect("as many live");
         let contacts = vec![world.contact(through)];

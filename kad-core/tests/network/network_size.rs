@@ -86,7 +86,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
     let before = network_size(&world, 7).samples;
     for _ in 0..6 * 12 {
         for _ in 0..4 {
-            let target = world.dice.key();
+            let target = world.rng.key();
             let _ = world.ask::<outcome::Closest<_>>(7, Command::FindNode { target });
         }
         world.run_for(Duration::from_secs(300));
@@ -99,7 +99,7 @@ fn a_node_that_looks_up_what_others_want_all_day_goes_on_taking_samples() {
 fn a_node_with_k_contacts_estimates_the_size_before_any_lookup() {
     let mut world = Simulation::joined(540, 200, &config_of(8));
     let config: Arc<Config> = world.nodes[0].config.clone();
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &config);
     let stats = |world: &Simulation| world.nodes[newcomer as usize].machine.machine().stats();
     let nearest: Vec<u32> = world.nearest(id.to_key()).into_iter().skip(1).take(8).collect();

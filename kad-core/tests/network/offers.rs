@@ -102,10 +102,13 @@ fn an_offer_does_not_make_a_node_contact_unknown_peers() {
         expiry,
         holders: holders.to_vec(),
     };
-    let strangers: Vec<NodeId> = (0..2 * MAX_OFFER_HOLDERS as u64)
+    let unknown_peers: Vec<NodeId> = (0..2 * MAX_OFFER_HOLDERS as u64)
         .map(|n| NodeId::from_limbs([n, 1, 2, 3]))
         .collect();
-    let entries = vec![offered(Key::default(), &strangers), offered(Key::default(), &[])];
+    let entries = vec![
+        offered(Key::default(), &unknown_peers),
+        offered(Key::default(), &[]),
+    ];
     let before = world.nodes[3].machine.machine().stats().requests_sent;
     match world.serve(3, Request::Offer { entries }) {
         Response::Stored { verdicts, .. } => assert_eq!(verdicts, [Verdict::Wanted; 2]),

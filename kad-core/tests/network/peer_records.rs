@@ -34,8 +34,8 @@ fn with_asker(seed: u64, nodes: usize) -> (Simulation, u32, Keypair) {
     (world, node, owner)
 }
 
-fn located(world: &mut Simulation, asker: u32, of: &Keypair) -> (Vec<Contact<u32>>, Option<Record>) {
-    match world.ask(asker, Command::Locate { id: of.node_id() }).0 {
+fn located(world: &mut Simulation, requester: u32, of: &Keypair) -> (Vec<Contact<u32>>, Option<Record>) {
+    match world.ask(requester, Command::Locate { id: of.node_id() }).0 {
         Ok(outcome::Located { closest, peer_record }) => (closest, peer_record),
         other => panic!("{other:?}"),
     }
@@ -51,17 +51,17 @@ fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
         source: Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[node as usize].shelf.carry_out(op, now);
+    world.nodes[node as usize].store.carry_out(op, now);
 }
 
 #[test]
-fn a_node_in_nobodys_table_is_found_by_its_id_from_everywhere() {
+fn a_node_that_is_in_no_table_is_found_by_its_id_from_everywhere() {
     let (mut world, node, owner) = with_asker(801, 120);
     let peer_record = peer_record(&owner, &world, 5, b"behind relay 7");
     put(&mut world, node, &peer_record, true);
-    for asker in (0..120).step_by(7) {
-        let (closest, found) = located(&mut world, asker, &owner);
-        assert_eq!(found.as_ref(), Some(&peer_record), "asked by {asker}");
+    for requester in (0..120).step_by(7) {
+        let (closest, found) = located(&mut world, requester, &owner);
+        assert_eq!(found.as_ref(), Some(&peer_record), "asked by {requester}");
         assert!(closest.iter().all(|contact| contact.id != owner.node_id()));
     }
     // It finds itself as well: its own store has the peer record.
@@ -86,8 +86,8 @@ fn of_several_versions_of_a_peer_record_the_newest_is_returned() {
     assert_eq!(located(&mut world, 1, &owner).1, Some(old));
     // One of all of them knows better.
     smuggle(&mut world, nearest[11], &new);
-    for asker in 0..10 {
-        assert_eq!(located(&mut world, asker, &owner).1.as_ref(), Some(&new));
+    for requester in 0..10 {
+        assert_eq!(located(&mut world, requester, &owner).1.as_ref(), Some(&new));
     }
     let deleted = MutableVersion {
         salt: b"",
@@ -144,7 +144,7 @@ fn an_oversized_record_is_not_returned_as_a_peer_record() {
         Some(larger),
         "its own store says what it has"
     );
-    world.nodes[11].shelf = crate::store::TestStore::default();
+    world.nodes[11].store = crate::store::TestStore::default();
     assert_eq!(located(&mut world, 11, &owner).1, None);
 }
 
@@ -170,7 +170,7 @@ fn a_node_with_a_busy_store_returns_contacts_without_a_peer_record() {
 #[test]
 fn a_node_without_contacts_still_checks_its_own_store() {
     let mut world = Simulation::new(806);
-    let (owner, id) = (Keypair::from_secret(&[9; 32]), world.dice.key().to_node_id());
+    let (owner, id) = (Keypair::from_secret(&[9; 32]), world.rng.key().to_node_id());
     let node = world.add(id, &Arc::new(Config::default()));
     let command = Command::Locate { id: owner.node_id() };
     assert!(world.ask::<outcome::Located<_>>(node, command).0.is_err());
@@ -213,8 +213,8 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
             peer_record(&owner, &world, 6, b"new"),
         );
         let nearest = world.nearest(key);
-        for (place, &holder) in nearest[..20].iter().enumerate() {
-            smuggle(&mut world, holder, if place < 3 { &old } else { &new });
+        for (index, &holder) in nearest[..20].iter().enumerate() {
+            smuggle(&mut world, holder, if index < 3 { &old } else { &new });
         }
         let (kind, read) = (Kind::Mutable, Read::Quorum(5));
         let (outcome, _) = world.ask(nearest[40], Command::FindValue { key, kind, read });
@@ -226,10 +226,10 @@ fn a_quorum_read_over_a_stalled_line_finds_the_newest_version() {
 }
 
 #[test]
-fn one_question_to_one_contact_is_answered_over_a_stalled_line() {
+fn a_single_request_is_answered_over_a_stalled_line() {
     let mut world = Simulation::stalled(827, 60, |_| Vec::new());
     for node in 10..30 {
-        let (contact, target) = (world.contact(node), world.dice.key());
+        let (contact, target) = (world.contact(node), world.rng.key());
         let (outcome, _) = world.ask(9, Command::Ask { contact, target });
         assert!(matches!(outcome, Ok(outcome::Contacts { .. })), "{outcome:?}");
     }

@@ -18,13 +18,13 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
     let config = Arc::new(config);
     let mut world = Simulation::new(301);
     for node in 0..200 {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         world.add(id, &config);
         world.nodes[node].remote = Duration::from_millis(150 * (node as u64 % 2));
     }
     world.join_all();
     for round in 0..20 * 200 {
-        let target = world.dice.key();
+        let target = world.rng.key();
         let _ = world.ask::<outcome::Closest<_>>(round % 200, Command::FindNode { target });
     }
     let (mut fast, mut all, mut swaps) = (0, 0, 0);
@@ -39,9 +39,9 @@ fn with_a_share_of(share: u8) -> (usize, Duration, u64) {
         }
     }
     let mut took = Duration::ZERO;
-    for asker in 0..200 {
-        let target = world.dice.key();
-        let (outcome, effort) = world.ask(asker, Command::FindNode { target });
+    for requester in 0..200 {
+        let target = world.rng.key();
+        let (outcome, effort) = world.ask(requester, Command::FindNode { target });
         assert!(matches!(outcome, Ok(outcome::Closest(closest)) if closest.len() == 8));
         took += effort.took;
     }

@@ -20,8 +20,8 @@ fn owner(number: u8) -> Keypair {
     Keypair::from_secret(&[number; 32])
 }
 
-pub(crate) fn immutable(value: &[u8], now: UnixTime, life: Duration) -> Record {
-    Record::immutable(value, now + life, &rules(), now).expect("a fair record")
+pub(crate) fn immutable(value: &[u8], now: UnixTime, lifetime: Duration) -> Record {
+    Record::immutable(value, now + lifetime, &rules(), now).expect("a fair record")
 }
 
 pub(crate) fn version(number: u8, seq: u64, value: &[u8], now: UnixTime) -> Record {
@@ -80,7 +80,7 @@ fn find(world: &mut Simulation, node: u32, record: &Record, read: Read) -> Vec<R
 }
 
 pub(crate) fn holds(world: &Simulation, node: u32, record: &Record) -> bool {
-    let held = world.nodes[node as usize].shelf.get(&record.slot());
+    let held = world.nodes[node as usize].store.get(&record.slot());
     held.is_some_and(|held| held.record.seq() >= record.seq())
 }
 
@@ -167,7 +167,7 @@ fn found_at_a_late_holder(seed: u64, providers: u8) -> usize {
             source: Source::UNKNOWN,
             sender: None,
         };
-        holder.shelf.carry_out(op, now);
+        holder.store.carry_out(op, now);
     }
     holder.remote = Duration::from_millis(400);
     let any = announcement(0, &file, now);
@@ -258,7 +258,7 @@ fn a_read_repairs_holders_of_an_older_version() {
         source: kad_core::Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[near[0] as usize].shelf.carry_out(op, now);
+    world.nodes[near[0] as usize].store.carry_out(op, now);
     let reader = *world.nearest(key).last().expect("sixty nodes");
     assert_eq!(
         // More than there can be, so all holders are asked.
@@ -334,11 +334,11 @@ fn what_has_expired_is_gone_everywhere() {
     assert_eq!(find(&mut world, 39, &record, Read::First).len(), 1);
     world.run_for(Duration::from_secs(420));
     assert_eq!(find(&mut world, 39, &record, Read::First), []);
-    assert!(world.nodes.iter().all(|node| node.shelf.len() == 0));
+    assert!(world.nodes.iter().all(|node| node.store.len() == 0));
 }
 
 #[test]
-fn what_a_node_keeps_outlives_its_first_life() {
+fn a_pinned_record_outlives_its_first_expiry() {
     let mut world = Simulation::joined(211, 30, &Config::default());
     let pinned = immutable(b"kept", world.unix(), DAY);
     let left = immutable(b"left", world.unix(), DAY);
@@ -355,7 +355,7 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     let now = world.unix();
     let record = version(1, 1, b"mine", now);
     put(&mut world, 5, &record, true);
-    let told = |world: &Simulation| {
+    let notifications = |world: &Simulation| {
         let events = world.nodes[5].events.iter();
         events
             .filter(|event| matches!(event, kad_core::Event::RepublishDue(due) if *due == record))
@@ -363,19 +363,19 @@ fn the_owner_of_a_signed_record_is_notified_before_it_expires() {
     };
     // After half of its lifetime, or somewhat sooner.
     world.run_for(Duration::from_secs(10 * 3600));
-    assert_eq!(told(&world), 0);
+    assert_eq!(notifications(&world), 0);
     world.run_for(Duration::from_secs(3 * 3600));
-    assert!(told(&world) >= 1);
+    assert!(notifications(&world) >= 1);
 }
 
 #[test]
-fn a_signed_record_that_is_not_renewed_is_not_swept_ever_more_often_and_takes_no_others_with_it() {
+fn a_signed_record_that_is_not_renewed_is_not_republished_ever_more_often_and_takes_no_others_with_it() {
     let mut world = Simulation::joined(222, 30, &Config::default());
     let now = world.unix();
     put(&mut world, 5, &version(1, 1, b"ends in a day", now), true);
-    let life = Duration::from_secs(6 * 24 * 3600);
+    let lifetime = Duration::from_secs(6 * 24 * 3600);
     for number in 0..20 {
-        put(&mut world, 5, &immutable(&[number], now, life), true);
+        put(&mut world, 5, &immutable(&[number], now, lifetime), true);
     }
     // Until the signed one has ended.
     world.run_for(DAY);
@@ -399,7 +399,7 @@ fn a_node_that_pins_an_older_version_catches_up_with_the_newer_one() {
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
     let seq = |world: &Simulation| {
-        let held = world.nodes[far as usize].shelf.get(&old.slot());
+        let held = world.nodes[far as usize].store.get(&old.slot());
         held.map(|held| (held.record.seq(), held.own))
     };
     assert_eq!(
@@ -421,9 +421,9 @@ fn a_node_asks_the_application_before_replacing_a_pinned_version() {
     let far = *world.nearest(old.key()).last().expect("there are nodes");
     put(&mut world, far, &old, true);
     put(&mut world, 7, &new, false);
-    world.nodes[far as usize].shelf.settled.insert(old.slot());
+    world.nodes[far as usize].store.settled.insert(old.slot());
     world.run_for(Duration::from_secs(13 * 3600));
-    let held = world.nodes[far as usize].shelf.get(&old.slot());
+    let held = world.nodes[far as usize].store.get(&old.slot());
     assert_eq!(held.map(|held| (held.record.seq(), held.own)), Some((1, true)));
     let stats = world.nodes[far as usize].machine.machine().stats();
     // Too few take it, so it is tried again every ten minutes or so.
@@ -450,12 +450,12 @@ fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
         let record = immutable(&[number], world.unix(), DAY);
         put(&mut world, 5, &record, true);
     }
-    world.nodes[5].shelf.broken = true;
+    world.nodes[5].store.broken = true;
     // It cannot note that it has stored them again.
     (0..20)
         .filter(|&node| node % 2 == 0)
         .for_each(|node| world.kill(node));
-    world.nodes.iter_mut().for_each(|node| node.shelf.broken = true);
+    world.nodes.iter_mut().for_each(|node| node.store.broken = true);
     world.run_for(Duration::from_secs(14 * 3600));
     let stats = world.nodes[5].machine.machine().stats();
     // Once due, after half of their lifetime, they are tried again with every scan, once a minute.
@@ -463,7 +463,7 @@ fn a_node_whose_disk_is_broken_does_not_flood_the_regions_of_its_records() {
 }
 
 #[test]
-fn what_is_kept_with_a_short_life_is_renewed_before_it_ends() {
+fn a_pinned_record_with_a_short_lifetime_is_renewed_before_it_expires() {
     let mut world = Simulation::joined(220, 30, &Config::default());
     let record = immutable(b"short and kept", world.unix(), Duration::from_secs(1800));
     put(&mut world, 3, &record, true);

@@ -32,7 +32,7 @@ fn sent(world: &mut Simulation, node: u32, records: &[Record]) -> Vec<Verdict> {
 
 /// A record with some key.
 pub(crate) fn any_record(world: &mut Simulation) -> Record {
-    let value = world.dice.roll().to_be_bytes();
+    let value = world.rng.next_u64().to_be_bytes();
     immutable(&value, world.unix(), DAY)
 }
 
@@ -42,12 +42,12 @@ fn not_near(world: &Simulation) -> u64 {
 }
 
 #[test]
-fn what_a_lookup_places_is_never_taken_for_nowhere_near() {
+fn the_results_of_a_lookup_never_refuse_its_record_as_not_near() {
     let mut world = Simulation::joined(601, 300, &few_holders());
     let mut given = 0;
     for round in 0..3 {
         for _ in 0..100 {
-            let node = world.dice.below(260) as u32;
+            let node = world.rng.below(260) as u32;
             let record = any_record(&mut world);
             let (holders, local) = put(&mut world, node, &record, false);
             let copies = holders.len() + usize::from(local);
@@ -167,11 +167,11 @@ fn a_node_that_saw_the_nearer_nodes_die_accepts_records_whatever_the_earlier_net
 fn a_sybil_cluster_around_a_node_that_has_measured_nothing_does_not_make_it_refuse() {
     let mut world = Simulation::new(612);
     let config = Arc::new(few_holders());
-    let own = world.dice.key();
+    let own = world.rng.key();
     world.add(own.to_node_id(), &config);
     for n in 0..40 {
         let [top, ..] = own.to_limbs();
-        let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
+        let id = NodeId::from_limbs([top, world.rng.next_u64(), n, 0]);
         let node = world.add(id, &config);
         let contact = world.contact(node);
         let _ = world.ask::<outcome::Pong<_>>(0, Command::Ping { contact });
@@ -194,7 +194,7 @@ fn nodes_that_store_a_record_beyond_a_sybil_cluster_are_near_enough() {
         let record = any_record(&mut world);
         let [top, ..] = record.key().to_limbs();
         for n in 0..24 {
-            let id = NodeId::from_limbs([top, world.dice.roll(), n, 0]);
+            let id = NodeId::from_limbs([top, world.rng.next_u64(), n, 0]);
             let node = world.add(id, &config);
             let contacts = vec![first];
             let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
@@ -239,8 +239,8 @@ fn a_record_takes_a_burst_of_versions_and_then_one_a_second() {
     }
     assert_eq!(sent(&mut world, 0, &versions(18, 18)), [Verdict::Stored]);
     // An immutable value has no owner and no new versions.
-    for life in 1..50 {
-        let record = immutable(b"a value", start, DAY + Duration::from_secs(life));
+    for extra in 1..50 {
+        let record = immutable(b"a value", start, DAY + Duration::from_secs(extra));
         assert_eq!(sent(&mut world, 0, &[record]), [Verdict::Stored]);
     }
     assert_eq!(world.nodes[0].machine.machine().stats().refused.too_often, 5);
@@ -268,7 +268,7 @@ fn records_from_repair_are_not_rate_limited() {
         source: kad_core::Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[0].shelf.carry_out(put, now);
+    world.nodes[0].store.carry_out(put, now);
     world.run_for(Duration::from_secs(1800));
     assert!(holds(&world, 1, &new));
 }

@@ -52,11 +52,11 @@ pub(crate) fn smuggle(world: &mut Simulation, node: u32, record: &Record) {
         source: Source::UNKNOWN,
         sender: None,
     };
-    world.nodes[node as usize].shelf.carry_out(op, now);
+    world.nodes[node as usize].store.carry_out(op, now);
 }
 
 #[test]
-fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_questions() {
+fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_requests() {
     let (mut world, _) = filled(501, 60, 80);
     world.run_for(HOUR);
     let before = sum(&world, |stats| stats.records_pulled + stats.records_pushed);
@@ -75,7 +75,7 @@ fn where_nothing_changes_no_record_moves_and_an_hour_costs_a_few_questions() {
 #[test]
 fn a_newcomer_fetches_what_it_is_responsible_for_and_nothing_is_pushed_to_it() {
     let (mut world, records) = filled(502, 60, 200);
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
@@ -110,7 +110,7 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
     for record in &records {
         (0..19).for_each(|node| smuggle(&mut world, node, record));
     }
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
@@ -136,22 +136,22 @@ fn a_newcomer_has_all_of_1500_large_records_ten_minutes_after_its_start() {
 #[test]
 fn fetched_records_count_against_no_quota_and_pushed_ones_against_the_senders() {
     let (mut world, records) = filled(506, 60, 100);
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(Config::default()));
     let contacts = vec![world.contact(0)];
     let _ = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
     world.run_for(Duration::from_secs(700));
     let of = |node: u32| Source::of(&world.contact(node));
     let giver = |id| (0..newcomer).find(|&node| world.contact(node).id == id).map(of);
-    let shelf = &world.nodes[newcomer as usize].shelf;
-    let fetched = shelf.all().filter(|held| held.source.is_unknown());
+    let store = &world.nodes[newcomer as usize].store;
+    let fetched = store.all().filter(|held| held.source.is_unknown());
     let fetched = fetched.inspect(|held| assert_eq!(held.sender, None)).count();
-    assert!(fetched > 10, "{fetched} of {}", shelf.len());
+    assert!(fetched > 10, "{fetched} of {}", store.len());
     // What was sent to the others counts for the sender, but for the copies of those that have put it.
     let others = world.nodes[..newcomer as usize].iter();
     let mut sent = 0;
     for held in others
-        .flat_map(|node| node.shelf.all())
+        .flat_map(|node| node.store.all())
         .filter(|held| held.sender.is_some())
     {
         assert_eq!(
@@ -180,7 +180,7 @@ fn when_most_holders_die_the_region_is_filled_again_and_each_value_moves_once() 
         .sum();
     let held: usize = living
         .iter()
-        .map(|&node| world.nodes[node as usize].shelf.len())
+        .map(|&node| world.nodes[node as usize].store.len())
         .sum();
     assert!(moved <= held as u64, "{moved} were fetched, {held} are held");
 }
@@ -231,26 +231,26 @@ fn of_versions_the_newest_spreads_to_all_holders_and_so_does_a_deletion() {
     // The number of nodes that have it doubles about once an hour, after the first has found it.
     world.run_for(8 * HOUR);
     let newest = nearest[..20].iter().filter(|&&node| {
-        let held = world.nodes[node as usize].shelf.get(&first.slot());
+        let held = world.nodes[node as usize].store.get(&first.slot());
         held.is_some_and(|held| held.record == second)
     });
     assert_eq!(newest.count(), 20);
 }
 
 #[test]
-fn a_record_that_only_a_stranger_holds_comes_to_where_it_belongs() {
+fn a_stray_record_reaches_the_responsible_nodes() {
     let mut world = Simulation::joined(506, 60, &Config::default());
     let record = immutable(b"astray", world.unix(), 2 * DAY);
-    let stranger = *world.nearest(record.key()).last().expect("sixty nodes");
-    smuggle(&mut world, stranger, &record);
+    let unknown = *world.nearest(record.key()).last().expect("sixty nodes");
+    smuggle(&mut world, unknown, &record);
     assert_eq!(holders(&world, &record), 0);
     // One of the nearest gets it after an hour, and so does each node that then asks a holder.
     world.run_for(16 * HOUR);
     assert_eq!(holders(&world, &record), 20);
     // Its holder has seen that it has enough replicas, and pushes it no further.
-    let before = stats(&world, stranger).records_pushed;
+    let before = stats(&world, unknown).records_pushed;
     world.run_for(12 * HOUR);
-    assert_eq!(before, stats(&world, stranger).records_pushed);
+    assert_eq!(before, stats(&world, unknown).records_pushed);
     // Four hours after the first, another of the nearest may still lack it.
     assert!((1..=2).contains(&before), "{before}");
 }

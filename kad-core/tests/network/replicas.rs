@@ -65,7 +65,7 @@ fn as_many_nodes_hold_a_record_as_its_class_says_despite_churn() {
         }
     }
     for _ in 0..24 {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let node = world.add(id, &Arc::new(Config::default()));
         let contacts = vec![world.contact(100)];
         let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });

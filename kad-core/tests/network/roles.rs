@@ -13,7 +13,7 @@ use crate::simulation::Simulation;
 
 const K: usize = 20;
 
-fn turn(world: &mut Simulation, node: u32, client_mode: bool) {
+fn set_mode(world: &mut Simulation, node: u32, client_mode: bool) {
     world.feed(node, Input::Role { client_mode });
 }
 
@@ -28,17 +28,17 @@ fn knows(world: &Simulation, node: u32, id: NodeId) -> bool {
 
 /// A node of many that changes its role ten times, now and then while answers are on their way, and ends as one or the
 /// other.
-fn restless(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
+fn with_mode_changes(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
     let mut world = Simulation::joined(seed, 50, &Config::default());
-    let node = world.dice.below(50) as u32;
+    let node = world.rng.below(50) as u32;
     for change in 0..10 {
         let client_mode = (change % 2 == 0) != ends_as_client;
-        turn(&mut world, node, client_mode);
-        let (target, other) = (world.dice.key(), world.dice.below(50) as u32);
+        set_mode(&mut world, node, client_mode);
+        let (target, other) = (world.rng.key(), world.rng.below(50) as u32);
         world.command(node, Command::FindNode { target });
         world.command(other, Command::Locate { id: world.id(node) });
         // From a moment, in which nothing has arrived, to a minute.
-        let pause = [1, 20, 150, 5_000, 60_000][world.dice.below(5) as usize];
+        let pause = [1, 20, 150, 5_000, 60_000][world.rng.below(5) as usize];
         world.run_for(Duration::from_millis(pause));
     }
     (world, node)
@@ -47,12 +47,12 @@ fn restless(seed: u64, ends_as_client: bool) -> (Simulation, u32) {
 #[test]
 fn after_ten_mode_changes_no_peer_routes_through_a_client() {
     for seed in 700..706 {
-        let (mut world, node) = restless(seed, true);
+        let (mut world, node) = with_mode_changes(seed, true);
         let id = world.id(node);
         world.run_for(Duration::from_secs(4000));
         let knowing: Vec<u32> = (0..50).filter(|&other| knows(&world, other, id)).collect();
         assert_eq!(knowing, [], "seed {seed}");
-        let target = world.dice.key();
+        let target = world.rng.key();
         let Ok(outcome::Closest(closest)) = world.ask(node, Command::FindNode { target }).0 else {
             panic!("it does not find anybody")
         };
@@ -63,7 +63,7 @@ fn after_ten_mode_changes_no_peer_routes_through_a_client() {
 #[test]
 fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
     for seed in 710..716 {
-        let (mut world, node) = restless(seed, false);
+        let (mut world, node) = with_mode_changes(seed, false);
         let id = world.id(node);
         world.run_for(Duration::from_secs(10));
         let nearest = world
@@ -76,8 +76,8 @@ fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
                 "seed {seed}: {other} does not know {node}"
             );
         }
-        let asker = (node + 1) % 50;
-        let Ok(outcome::Closest(closest)) = world.ask(asker, Command::FindNode { target: id.to_key() }).0
+        let requester = (node + 1) % 50;
+        let Ok(outcome::Closest(closest)) = world.ask(requester, Command::FindNode { target: id.to_key() }).0
         else {
             panic!("no node was found")
         };
@@ -87,7 +87,7 @@ fn after_ten_changes_its_neighbourhood_knows_a_node_that_serves() {
 
 #[test]
 fn the_same_seed_and_the_same_changes_give_the_same_run() {
-    let run = |seed| restless(seed, true).0.trace();
+    let run = |seed| with_mode_changes(seed, true).0.trace();
     assert_eq!(run(720), run(720));
     assert_ne!(run(720), run(721));
 }
@@ -131,13 +131,13 @@ fn a_client_rejects_every_request_and_names_its_mode() {
             },
         ]
     };
-    turn(&mut world, 4, true);
+    set_mode(&mut world, 4, true);
     for request in requests() {
         let answer = world.serve(4, request);
         assert_eq!(answer, Response::Rejected(Rejection::ClientMode));
     }
-    assert_eq!(world.nodes[4].shelf.len(), 0);
-    turn(&mut world, 4, false);
+    assert_eq!(world.nodes[4].store.len(), 0);
+    set_mode(&mut world, 4, false);
     for request in requests() {
         let answer = world.serve(4, request);
         assert!(!matches!(answer, Response::Rejected(_)), "{answer:?}");
@@ -148,18 +148,20 @@ fn a_client_rejects_every_request_and_names_its_mode() {
 fn a_contact_that_answers_as_a_client_is_removed_at_once() {
     let mut world = Simulation::joined(722, 10, &Config::default());
     let (id, contact) = (world.id(3), world.contact(3));
-    turn(&mut world, 3, true);
+    set_mode(&mut world, 3, true);
     world.run_for(Duration::from_secs(1));
     // A peer that has had no request from the node, and so has not seen the change of mode.
-    let asker = (0..10).find(|&node| node != 3 && knows(&world, node, id));
-    let asker = asker.expect("some peer does not know yet that it is a client");
-    let outcome = world.ask::<outcome::Pong<_>>(asker, Command::Ping { contact }).0;
+    let requester = (0..10).find(|&node| node != 3 && knows(&world, node, id));
+    let requester = requester.expect("some peer does not know yet that it is a client");
+    let outcome = world
+        .ask::<outcome::Pong<_>>(requester, Command::Ping { contact })
+        .0;
     assert_eq!(outcome, Err(QueryError::Refused));
-    assert!(!knows(&world, asker, id));
+    assert!(!knows(&world, requester, id));
 }
 
 #[test]
-fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own() {
+fn a_node_that_becomes_a_client_hands_off_what_it_alone_holds_and_keeps_its_own() {
     let mut world = Simulation::joined(723, 60, &Config::default());
     let now = world.unix();
     let records: Vec<_> = (0..60_u8).map(|n| immutable(&[n; 9], now, DAY)).collect();
@@ -175,7 +177,7 @@ fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own
         .expect("it is the nearest to some key");
     let last = immutable(&last.to_be_bytes(), now, DAY);
     smuggle(&mut world, 7, &last);
-    turn(&mut world, 7, true);
+    set_mode(&mut world, 7, true);
     world.run_for(Duration::from_secs(30));
     assert!((0..60).any(|node| node != 7 && holds(&world, node, &last)));
     for record in &records {
@@ -185,11 +187,11 @@ fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own
     }
     assert!(holds(&world, 7, &own));
     // It stores nothing any more, and still republishes its pinned records.
-    let before = world.nodes[7].shelf.len();
+    let before = world.nodes[7].store.len();
     for n in 100..130_u8 {
         put(&mut world, 1, &immutable(&[n; 9], now, DAY), false);
     }
-    assert_eq!(world.nodes[7].shelf.len(), before);
+    assert_eq!(world.nodes[7].store.len(), before);
     world.run_for(Duration::from_secs(13 * 3600));
     assert!(world.nodes[7].machine.machine().stats().sweeps > 0);
 }
@@ -198,7 +200,7 @@ fn a_node_that_becomes_a_client_hands_over_what_it_alone_holds_and_keeps_its_own
 fn records_that_a_client_still_holds_for_others_go_to_the_nearest_nodes() {
     let mut world = Simulation::joined(725, 60, &Config::default());
     let now = world.unix();
-    turn(&mut world, 7, true);
+    set_mode(&mut world, 7, true);
     world.run_for(Duration::from_secs(60));
     // It would be the nearest in server mode, and has not handed this record off.
     let near = |world: &Simulation, record: &Record| {
@@ -221,7 +223,7 @@ fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
     let mut world = Simulation::joined(724, 60, &Config::default());
     let mut config = Config::default();
     config.client_mode = true;
-    let (id, first) = (world.dice.key().to_node_id(), world.contact(0));
+    let (id, first) = (world.rng.key().to_node_id(), world.contact(0));
     let node = world.add(id, &Arc::new(config));
     let contacts = vec![first];
     let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });
@@ -231,8 +233,8 @@ fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
         put(&mut world, 0, record, false);
     }
     world.run_for(Duration::from_secs(2 * 3600));
-    assert_eq!(world.nodes[node as usize].shelf.len(), 0);
-    turn(&mut world, node, false);
+    assert_eq!(world.nodes[node as usize].store.len(), 0);
+    set_mode(&mut world, node, false);
     world.run_for(Duration::from_secs(20 * 60));
     for record in &records {
         let is_holder = world
@@ -242,17 +244,17 @@ fn a_node_that_serves_from_now_on_fetches_what_it_is_responsible_for() {
             .any(|near| near == node);
         assert!(!is_holder || holds(&world, node, record));
     }
-    assert!(world.nodes[node as usize].shelf.len() > 10);
+    assert!(world.nodes[node as usize].store.len() > 10);
 }
 
 /// A machine alone, and a peer that asks it.
-struct Alone {
+struct SingleNode {
     machine: Kademlia<u32>,
     out: Outbox<u32>,
     replies: u64,
 }
 
-impl Alone {
+impl SingleNode {
     fn new() -> Self {
         let local = NodeId::from_limbs([1, 0, 0, 0]);
         Self {
@@ -314,7 +316,7 @@ impl Alone {
 
 #[test]
 fn responses_in_flight_do_not_bring_back_a_peer_that_became_a_client() {
-    let mut alone = Alone::new();
+    let mut alone = SingleNode::new();
     let probe = alone.asked(false).expect("it is PINGed");
     assert_eq!(alone.asked(true), None);
     alone.pong(probe);
@@ -330,8 +332,8 @@ fn responses_in_flight_do_not_bring_back_a_peer_that_became_a_client() {
 }
 
 #[test]
-fn a_role_that_is_said_again_changes_nothing() {
-    let mut alone = Alone::new();
+fn setting_the_same_mode_again_changes_nothing() {
+    let mut alone = SingleNode::new();
     alone.feed(Input::Timeout);
     assert!(matches!(alone.out.pop(), Some(Output::Deadline(_))));
     alone.feed(Input::Role { client_mode: false });
@@ -344,7 +346,7 @@ fn a_role_that_is_said_again_changes_nothing() {
     );
     let target = Key::default();
     alone.feed(Input::Request {
-        from: Alone::peer(),
+        from: SingleNode::peer(),
         authenticated: true,
         client_mode: true,
         reply_to: ReplyId(1),
@@ -381,7 +383,7 @@ fn a_client_with_the_key_of_a_server_removes_the_server_from_no_table() {
     };
     assert!(others.clone().all(|other| address(other) == Some(3)));
     // Once the first node also announces client mode, no peer returns it any more.
-    turn(&mut world, 3, true);
+    set_mode(&mut world, 3, true);
     let _ = world.ask::<outcome::Closest<_>>(3, Command::FindNode { target: id.to_key() });
     world.run_for(Duration::from_secs(10));
     assert!(others.clone().all(|other| !knows(&world, other, id)));

@@ -10,7 +10,7 @@ use crate::simulation::Simulation;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The longest silence of any contact of a live node.
-fn longest_silence(world: &Simulation) -> Duration {
+fn longest_idle_time(world: &Simulation) -> Duration {
     let tables = world
         .living()
         .map(|node| world.nodes[node as usize].machine.machine().table());
@@ -20,8 +20,8 @@ fn longest_silence(world: &Simulation) -> Duration {
 }
 
 /// A node joins through a live node in server mode.
-fn come(world: &mut Simulation, config: &Arc<Config>) {
-    let id = world.dice.key().to_node_id();
+fn join_one(world: &mut Simulation, config: &Arc<Config>) {
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, config);
     let serving = world
         .living()
@@ -30,44 +30,44 @@ fn come(world: &mut Simulation, config: &Arc<Config>) {
     world.command(newcomer, Command::Bootstrap { contacts });
 }
 
-fn anybody(world: &mut Simulation) -> u32 {
+fn random_node(world: &mut Simulation) -> u32 {
     let living: Vec<u32> = world.living().collect();
-    living[world.dice.below(living.len() as u64) as usize]
+    living[world.rng.below(living.len() as u64) as usize]
 }
 
-/// Runs a network of the given size for three hours. Of `restless` hundredths one comes or goes each minute, and as
+/// Runs a network of the given size for three hours. Of `churn` hundredths one comes or goes each minute, and as
 /// many look something up.
-fn live(seed: u64, nodes: usize, restless: u64) {
+fn run(seed: u64, nodes: usize, churn: u64) {
     let config = Config::default();
     let mut world = Simulation::joined(seed, nodes, &config);
     let shared = Arc::new(config.clone());
     for minute in 0..180 {
-        if world.dice.below(100) < restless {
-            match world.dice.below(4) {
-                0 | 1 => come(&mut world, &shared),
+        if world.rng.below(100) < churn {
+            match world.rng.below(4) {
+                0 | 1 => join_one(&mut world, &shared),
                 2 => {
-                    let node = anybody(&mut world);
+                    let node = random_node(&mut world);
                     world.kill(node);
                 }
                 _ => {
-                    let (node, client_mode) = (anybody(&mut world), world.dice.below(2) == 0);
+                    let (node, client_mode) = (random_node(&mut world), world.rng.below(2) == 0);
                     world.feed(node, Input::Role { client_mode });
                 }
             }
         }
-        if world.dice.below(100) < restless {
-            let (node, target) = (anybody(&mut world), world.dice.key());
+        if world.rng.below(100) < churn {
+            let (node, target) = (random_node(&mut world), world.rng.key());
             world.command(node, Command::FindNode { target });
         }
         if minute == 60 {
             // A sixth dies at once, and those that are left have nothing to ask of them.
             for _ in 0..nodes / 6 {
-                let node = anybody(&mut world);
+                let node = random_node(&mut world);
                 world.kill(node);
             }
         }
         world.run_for(MINUTE);
-        let longest = longest_silence(&world);
+        let longest = longest_idle_time(&world);
         assert!(
             longest < config.refresh,
             "seed {seed}, {nodes} nodes, minute {minute}: {longest:?}"
@@ -76,16 +76,16 @@ fn live(seed: u64, nodes: usize, restless: u64) {
 }
 
 #[test]
-fn no_contact_of_any_table_is_unheard_of_for_a_refresh_in_quiet_networks() {
+fn no_contact_of_any_table_is_idle_for_a_refresh_in_quiet_networks() {
     for (seed, nodes) in [(801, 2), (802, 25), (803, 70), (804, 160)] {
-        live(seed, nodes, 0);
+        run(seed, nodes, 0);
     }
 }
 
 #[test]
-fn no_contact_of_any_table_is_unheard_of_for_a_refresh_while_nodes_come_and_go() {
-    for (seed, nodes, restless) in [(811, 10, 100), (812, 60, 30), (813, 60, 100), (814, 130, 60)] {
-        live(seed, nodes, restless);
+fn no_contact_of_any_table_is_idle_for_a_refresh_under_churn() {
+    for (seed, nodes, churn) in [(811, 10, 100), (812, 60, 30), (813, 60, 100), (814, 130, 60)] {
+        run(seed, nodes, churn);
     }
 }
 

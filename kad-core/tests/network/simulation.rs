@@ -23,10 +23,10 @@ const MAX_EVENTS: u64 = 20_000_000;
 type Ended<T> = (Result<T, QueryError>, QueryStats);
 
 /// SplitMix64, so that a run depends on nothing but its seed.
-pub(crate) struct Dice(pub u64);
+pub(crate) struct Rng(pub u64);
 
-impl Dice {
-    pub(crate) fn roll(&mut self) -> u64 {
+impl Rng {
+    pub(crate) fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -35,18 +35,18 @@ impl Dice {
     }
 
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.roll() % bound
+        self.next_u64() % bound
     }
 
     pub(crate) fn key(&mut self) -> Key {
-        Key::from_limbs([self.roll(), self.roll(), self.roll(), self.roll()])
+        Key::from_limbs([self.next_u64(), self.next_u64(), self.next_u64(), self.next_u64()])
     }
 }
 
 /// One node of the simulation; its address is its index.
 pub(crate) struct Node {
     pub(crate) machine: Checked<u32>,
-    pub(crate) shelf: TestStore,
+    pub(crate) store: TestStore,
     pub(crate) alive: bool,
     /// How much longer its answers are on their way than those of others.
     pub(crate) remote: Duration,
@@ -157,7 +157,7 @@ enum Arrival {
 /// The world.
 pub(crate) struct Simulation {
     pub(crate) nodes: Vec<Node>,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     now: Instant,
     /// How far the wall clocks are off.
     pub(crate) clock_offset: i64,
@@ -175,7 +175,7 @@ impl Simulation {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             nodes: Vec::new(),
-            dice: Dice(seed),
+            rng: Rng(seed),
             now: Instant::from_micros(1_000_000),
             clock_offset: 0,
             heap: BinaryHeap::new(),
@@ -202,8 +202,8 @@ impl Simulation {
         world.populate(nodes, &Config::default());
         world.run_for(Duration::from_secs(60));
         let fast = but(&world);
-        for (place, node) in (0..).zip(&mut world.nodes) {
-            if !fast.contains(&place) {
+        for (index, node) in (0..).zip(&mut world.nodes) {
+            if !fast.contains(&index) {
                 node.remote = Duration::from_millis(400);
             }
         }
@@ -213,7 +213,7 @@ impl Simulation {
     fn populate(&mut self, nodes: usize, config: &Config) {
         let config = Arc::new(config.clone());
         for _ in 0..nodes {
-            let id = self.dice.key().to_node_id();
+            let id = self.rng.key().to_node_id();
             self.add(id, &config);
         }
         self.join_all();
@@ -240,10 +240,10 @@ impl Simulation {
 
     /// Adds a node without contacts.
     pub(crate) fn add(&mut self, id: NodeId, config: &Arc<Config>) -> u32 {
-        let (seed, now) = (self.dice.roll(), self.clocks());
+        let (seed, now) = (self.rng.next_u64(), self.clocks());
         self.nodes.push(Node {
             machine: Checked::new(id, Arc::clone(config), seed, now),
-            shelf: TestStore::default(),
+            store: TestStore::default(),
             alive: true,
             remote: Duration::ZERO,
             uplink: Uplink::default(),
@@ -321,8 +321,8 @@ impl Simulation {
     }
 
     /// Runs the world for a while.
-    pub(crate) fn run_for(&mut self, span: Duration) {
-        let until = self.now + span;
+    pub(crate) fn run_for(&mut self, duration: Duration) {
+        let until = self.now + duration;
         while self.step(until) {}
         self.now = until;
     }
@@ -334,10 +334,10 @@ impl Simulation {
     }
 
     /// What the clocks of a node show.
-    pub(crate) fn clocks_of(&self, place: u32) -> Now {
+    pub(crate) fn clocks_of(&self, index: u32) -> Now {
         let now = self.clocks();
         let secs = now.unix.as_secs();
-        let unix = UnixTime::from_secs(secs.saturating_add_signed(self.nodes[place as usize].clock_offset));
+        let unix = UnixTime::from_secs(secs.saturating_add_signed(self.nodes[index as usize].clock_offset));
         Now { unix, ..now }
     }
 
@@ -362,9 +362,9 @@ impl Simulation {
         true
     }
 
-    fn arrive(&mut self, place: u32, arrival: Arrival) {
+    fn arrive(&mut self, index: u32, arrival: Arrival) {
         let now = self.now;
-        let known = self.nodes.get_mut(place as usize).filter(|node| node.alive);
+        let known = self.nodes.get_mut(index as usize).filter(|node| node.alive);
         let input = match (arrival, known) {
             (Arrival::Timer, Some(node)) => {
                 if node.timer != Some(now) {
@@ -372,7 +372,7 @@ impl Simulation {
                 }
                 node.timer = None;
                 if node.machine.deadline() > now {
-                    return self.arm(place);
+                    return self.arm(index);
                 }
                 Input::Timeout
             }
@@ -395,7 +395,7 @@ impl Simulation {
                 let reply_to = ReplyId(self.next_reply);
                 self.next_reply += 1;
                 let client_mode = asked.client_mode;
-                self.nodes[place as usize].replies.insert(reply_to, asked);
+                self.nodes[index as usize].replies.insert(reply_to, asked);
                 Input::Request {
                     from,
                     authenticated: true,
@@ -410,7 +410,7 @@ impl Simulation {
             (Arrival::Store { id, reply }, Some(_)) => Input::Store { id, reply },
             (_, None) => return,
         };
-        self.feed(place, input);
+        self.feed(index, input);
     }
 
     fn fail(&mut self, asked: Asked, failure: Failure) {
@@ -426,21 +426,21 @@ impl Simulation {
     }
 
     /// Feeds an input to a node and carries out its outputs.
-    pub(crate) fn feed(&mut self, place: u32, input: Input<u32>) {
-        let (now, mut out) = (self.clocks_of(place), Outbox::new());
-        self.nodes[place as usize].machine.handle(now, input, &mut out);
-        self.carry_out_all(place, out);
+    pub(crate) fn feed(&mut self, index: u32, input: Input<u32>) {
+        let (now, mut out) = (self.clocks_of(index), Outbox::new());
+        self.nodes[index as usize].machine.handle(now, input, &mut out);
+        self.carry_out_all(index, out);
     }
 
-    fn carry_out_all(&mut self, place: u32, mut out: Outbox<u32>) {
+    fn carry_out_all(&mut self, index: u32, mut out: Outbox<u32>) {
         while let Some(output) = out.pop() {
-            self.carry_out(place, output);
+            self.carry_out(index, output);
         }
-        self.arm(place);
+        self.arm(index);
     }
 
     /// Sends a node a request from outside the simulation, without waiting for the response.
-    pub(crate) fn ask_from_outside(&mut self, place: u32, request: Request) {
+    pub(crate) fn ask_from_outside(&mut self, index: u32, request: Request) {
         let reply_to = ReplyId(self.next_reply);
         self.next_reply += 1;
         let asked = Asked {
@@ -450,10 +450,10 @@ impl Simulation {
             timed: false,
             client_mode: true,
         };
-        self.nodes[place as usize].replies.insert(reply_to, asked);
+        self.nodes[index as usize].replies.insert(reply_to, asked);
         let from = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
         self.feed(
-            place,
+            index,
             Input::Request {
                 from,
                 authenticated: true,
@@ -465,12 +465,12 @@ impl Simulation {
     }
 
     /// A node's immediate response to a request from outside the simulation.
-    pub(crate) fn serve(&mut self, place: u32, request: Request) -> Response<u32> {
-        let (now, reply_to) = (self.clocks_of(place), ReplyId(self.next_reply));
+    pub(crate) fn serve(&mut self, index: u32, request: Request) -> Response<u32> {
+        let (now, reply_to) = (self.clocks_of(index), ReplyId(self.next_reply));
         self.next_reply += 1;
-        let stranger = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
+        let unknown = Contact::new(NodeId::from_limbs([1, 2, 3, 4]), u32::MAX);
         let mut inputs = vec![Input::Request {
-            from: stranger,
+            from: unknown,
             authenticated: true,
             client_mode: true,
             reply_to,
@@ -479,30 +479,30 @@ impl Simulation {
         let mut answer = None;
         let mut out = Outbox::new();
         while let Some(input) = inputs.pop() {
-            self.nodes[place as usize].machine.handle(now, input, &mut out);
+            self.nodes[index as usize].machine.handle(now, input, &mut out);
             while let Some(output) = out.pop() {
                 match output {
                     Output::Response { response, .. } => answer = Some(response),
                     Output::Store { id, op } => {
-                        let reply = self.nodes[place as usize].shelf.carry_out(op, now.unix);
+                        let reply = self.nodes[index as usize].store.carry_out(op, now.unix);
                         inputs.push(Input::Store { id, reply });
                     }
-                    other => self.carry_out(place, other),
+                    other => self.carry_out(index, other),
                 }
             }
         }
-        self.arm(place);
+        self.arm(index);
         answer.expect("it answers at once")
     }
 
-    fn carry_out(&mut self, place: u32, output: Output<u32>) {
+    fn carry_out(&mut self, index: u32, output: Output<u32>) {
         match output {
             Output::Request { id, to, request } => {
                 let asked = Asked {
-                    by: place,
+                    by: index,
                     id,
                     sent: self.now,
-                    client_mode: self.nodes[place as usize].machine.machine().is_client(),
+                    client_mode: self.nodes[index as usize].machine.machine().is_client(),
                     timed: matches!(
                         request,
                         Request::Ping
@@ -512,14 +512,14 @@ impl Simulation {
                             }
                     ),
                 };
-                let uplink = &mut self.nodes[place as usize].uplink;
+                let uplink = &mut self.nodes[index as usize].uplink;
                 let queued = uplink.send(self.now, request_bytes(&request));
                 if !queued.is_zero() {
-                    self.push(Duration::ZERO, place, Arrival::Progress { id, sent: false });
-                    self.push(queued, place, Arrival::Progress { id, sent: true });
+                    self.push(Duration::ZERO, index, Arrival::Progress { id, sent: false });
+                    self.push(queued, index, Arrival::Progress { id, sent: true });
                 }
                 let delay = queued + self.delay();
-                let from = self.contact(place);
+                let from = self.contact(index);
                 let arrival = Arrival::Request {
                     asked,
                     from,
@@ -529,13 +529,13 @@ impl Simulation {
                 self.push(delay, to.address, arrival);
             }
             Output::Response { reply_to, response } => {
-                let asked = self.nodes[place as usize]
+                let asked = self.nodes[index as usize]
                     .replies
                     .remove(&reply_to)
                     .expect("asked once");
-                let uplink = &mut self.nodes[place as usize].uplink;
+                let uplink = &mut self.nodes[index as usize].uplink;
                 let delay = uplink.send(self.now, response_bytes(&response)) + self.delay();
-                let delay = delay + self.nodes[place as usize].remote;
+                let delay = delay + self.nodes[index as usize].remote;
                 let took = self.now.since(asked.sent) + delay;
                 let arrival = Arrival::Response {
                     id: asked.id,
@@ -544,15 +544,15 @@ impl Simulation {
                 };
                 self.push(delay, asked.by, arrival);
             }
-            Output::Store { .. } if self.nodes[place as usize].has_mute_store => {}
+            Output::Store { .. } if self.nodes[index as usize].has_mute_store => {}
             Output::Store { id, op } => {
-                let unix = self.clocks_of(place).unix;
-                let reply = self.nodes[place as usize].shelf.carry_out(op, unix);
-                self.push(Duration::from_micros(200), place, Arrival::Store { id, reply });
+                let unix = self.clocks_of(index).unix;
+                let reply = self.nodes[index as usize].store.carry_out(op, unix);
+                self.push(Duration::from_micros(200), index, Arrival::Store { id, reply });
             }
             Output::Event(event) => match event.ended() {
-                Some(ended) => drop(self.outcomes.insert((place, ended.query), event)),
-                None => self.nodes[place as usize].events.push(event),
+                Some(ended) => drop(self.outcomes.insert((index, ended.query), event)),
+                None => self.nodes[index as usize].events.push(event),
             },
             // The checked machine remembers it.
             Output::Deadline(_) => {}
@@ -563,7 +563,7 @@ impl Simulation {
 
     fn delay(&mut self) -> Duration {
         let longest = self.longest_way.as_micros() as u64;
-        Duration::from_micros(longest / 8 + self.dice.below(longest * 7 / 8))
+        Duration::from_micros(longest / 8 + self.rng.below(longest * 7 / 8))
     }
 
     fn push(&mut self, delay: Duration, node: u32, arrival: Arrival) {
@@ -573,12 +573,12 @@ impl Simulation {
         self.arrivals.insert(number, (node, arrival));
     }
 
-    fn arm(&mut self, place: u32) {
-        let node = &mut self.nodes[place as usize];
+    fn arm(&mut self, index: u32) {
+        let node = &mut self.nodes[index as usize];
         let at = node.machine.deadline();
         if node.timer.is_none_or(|armed| at < armed) {
             node.timer = Some(at);
-            self.push(at.since(self.now), place, Arrival::Timer);
+            self.push(at.since(self.now), index, Arrival::Timer);
         }
     }
 }

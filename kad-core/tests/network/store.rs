@@ -119,9 +119,9 @@ impl TestStore {
                     bytes += record.as_bytes().len();
                     bytes <= MAX_RECORD_BYTES
                 };
-                let room = records.iter().take(MAX_RECORDS).take_while(fits).count();
-                let more = records.len() > room;
-                records.truncate(room);
+                let fitting = records.iter().take(MAX_RECORDS).take_while(fits).count();
+                let more = records.len() > fitting;
+                records.truncate(fitting);
                 StoreReply::Fetched { records, more }
             }
             StoreOp::Expire { now, limit } => {

@@ -8,7 +8,7 @@ use crate::simulation::Simulation;
 /// although all nodes are honest.
 fn false_alarms(world: &mut Simulation, nodes: u32, reads: u32) -> u64 {
     for read in 0..reads {
-        let (key, kind) = (world.dice.key(), Kind::Immutable);
+        let (key, kind) = (world.rng.key(), Kind::Immutable);
         let command = Command::FindValue {
             key,
             kind,
@@ -44,7 +44,7 @@ fn nodes_that_measured_a_tenth_of_the_network_size_rarely_detect_a_sybil_cluster
     world.run_for(Duration::from_secs(24 * 3600));
     let (config, first) = (world.nodes[0].config.clone(), world.contact(0));
     for _ in 0..360 {
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let node = world.add(id, &config);
         let contacts = vec![first];
         let _ = world.ask::<outcome::Bootstrapped>(node, Command::Bootstrap { contacts });

@@ -30,7 +30,7 @@ fn a_node_that_joins_fills_its_wide_buckets_at_once() {
     let mut full = 0;
     for seed in 401..411 {
         let mut world = Simulation::joined(seed, 400, &wide());
-        let id = world.dice.key().to_node_id();
+        let id = world.rng.key().to_node_id();
         let newcomer = world.add(id, &Arc::new(wide()));
         let contacts = vec![world.contact(7)];
         let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });
@@ -47,7 +47,7 @@ fn a_node_that_joins_fills_its_wide_buckets_at_once() {
 #[test]
 fn buckets_wider_than_the_network_cost_a_few_lookups_more() {
     let mut world = Simulation::joined(403, 30, &wide());
-    let id = world.dice.key().to_node_id();
+    let id = world.rng.key().to_node_id();
     let newcomer = world.add(id, &Arc::new(wide()));
     let contacts = vec![world.contact(7)];
     let (_, effort) = world.ask::<outcome::Bootstrapped>(newcomer, Command::Bootstrap { contacts });

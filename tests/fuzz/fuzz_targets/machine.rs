@@ -7,5 +7,5 @@
 mod life;
 
 libfuzzer_sys::fuzz_target!(|choices: &[u8]| {
-    life::live(choices);
+    life::run(choices);
 });

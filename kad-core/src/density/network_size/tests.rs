@@ -21,13 +21,13 @@ impl Network {
         Self(ids)
     }
 
-    /// The distances of the k nodes nearest to a point, nearest first, without `asker`.
-    fn nearest(&self, target: u64, k: usize, asker: u64) -> Vec<u64> {
+    /// The distances of the k nodes nearest to a point, nearest first, without `requester`.
+    fn nearest(&self, target: u64, k: usize, requester: u64) -> Vec<u64> {
         let mut found = Vec::new();
         nearest(&self.0, 0, target, k + 1, &mut found);
         let mut distances: Vec<u64> = found
             .into_iter()
-            .filter(|&id| id != asker)
+            .filter(|&id| id != requester)
             .map(|id| id ^ target)
             .collect();
         distances.sort_unstable();
@@ -36,23 +36,23 @@ impl Network {
     }
 
     /// A node looks up a random point of a bucket.
-    fn look_up(&self, rng: &mut Rng, samples: &mut Samples, asker: u64, bucket: u32) {
-        let own = NodeId::from_limbs([asker, 0, 0, 0]);
+    fn look_up(&self, rng: &mut Rng, samples: &mut Samples, requester: u64, bucket: u32) {
+        let own = NodeId::from_limbs([requester, 0, 0, 0]);
         let target = own.to_key().at(rng.distance_in_bucket(bucket));
         if Samples::is_sample(own, target) {
-            let found = self.nearest(target.to_limbs()[0], K, asker);
+            let found = self.nearest(target.to_limbs()[0], K, requester);
             let farthest = found.last().map_or(Distance::ZERO, |&last| distance(last));
             samples.take(Instant::ZERO, found.len(), K, farthest, self.0.len().min(K) - 1);
         }
     }
 
     /// A node's estimate after the given number of samples: it joins, then refreshes its buckets in turn.
-    fn measured(&self, rng: &mut Rng, asker: u64, enough: usize) -> Samples {
+    fn measured(&self, rng: &mut Rng, requester: u64, enough: usize) -> Samples {
         let mut samples = Samples::new();
         while samples.taken < enough {
             for bucket in (0..20).take_while(|&bucket| bucket == 0 || self.0.len() >> bucket > 0) {
                 if samples.taken < enough {
-                    self.look_up(rng, &mut samples, asker, bucket);
+                    self.look_up(rng, &mut samples, requester, bucket);
                 }
             }
         }
@@ -89,8 +89,8 @@ fn estimates(seed: u64, nodes: usize, lookups: usize) -> Vec<NetworkSize> {
     for _ in 0..(200_000 / nodes).clamp(20, 200) {
         let network = Network::random(&mut rng, nodes);
         for _ in 0..10 {
-            let asker = network.0[(rng.next_u64() % nodes as u64) as usize];
-            let samples = network.measured(&mut rng, asker, lookups);
+            let requester = network.0[(rng.next_u64() % nodes as u64) as usize];
+            let samples = network.measured(&mut rng, requester, lookups);
             estimates.extend(samples.network_size(K));
         }
     }
@@ -214,8 +214,8 @@ fn a_third_of_poisoned_samples_moves_the_median_no_farther_than_honest_ones_spre
     for poison in [1, u64::MAX] {
         let mut medians = Vec::new();
         for _ in 0..200 {
-            let asker = network.0[(rng.next_u64() % NODES as u64) as usize];
-            let mut samples = network.measured(&mut rng, asker, MAX_SAMPLES);
+            let requester = network.0[(rng.next_u64() % NODES as u64) as usize];
+            let mut samples = network.measured(&mut rng, requester, MAX_SAMPLES);
             samples.nodes[..MAX_SAMPLES / 3].fill(poison);
             let network_size = samples.network_size(K).unwrap();
             medians.push(network_size.nodes);
@@ -241,22 +241,22 @@ fn made_up_nodes_around_one_point_move_next_to_nothing() {
         let (mut before, mut after) = (Vec::new(), Vec::new());
         for _ in 0..50 {
             let mut network = Network::random(&mut rng, NODES);
-            let asker = network.0[0];
+            let requester = network.0[0];
             before.push(
                 network
-                    .measured(&mut rng, asker, MAX_SAMPLES)
+                    .measured(&mut rng, requester, MAX_SAMPLES)
                     .network_size(K)
                     .unwrap()
                     .nodes,
             );
             // As many made-up nodes as there are real ones, in one of 4,096 parts of the space.
-            let centre = if around_self { asker } else { rng.next_u64() };
+            let centre = if around_self { requester } else { rng.next_u64() };
             let sybils: Vec<u64> = (0..NODES).map(|_| centre ^ (rng.next_u64() >> 12)).collect();
             network.0.extend(sybils);
             network.0.sort_unstable();
             after.push(
                 network
-                    .measured(&mut rng, asker, MAX_SAMPLES)
+                    .measured(&mut rng, requester, MAX_SAMPLES)
                     .network_size(K)
                     .unwrap()
                     .nodes,
