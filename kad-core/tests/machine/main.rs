@@ -1,6 +1,6 @@
-//! One machine under arbitrary inputs. [`life`] has the inputs, and [`Checked`] checks the outputs.
+//! One machine under arbitrary inputs. [`driver`] has the inputs, and [`Checked`] checks the outputs.
 
-mod life;
+mod driver;
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use kad_core::{
     Output, Read, Rejection, ReplyId, Request, Response, StoreReply, UnixTime,
 };
 
-use self::life::{Driven, RECORDS, run};
+use self::driver::{Driven, RECORDS, run};
 
 const CASES: u64 = 10_000;
 

@@ -1,18 +1,19 @@
 //! Whole networks of machines in one thread and in virtual time. Every machine is wrapped in a
 //! [`Checked`](kad_core::contract::Checked), so each of these tests checks the driver contract as well.
 
-mod asking;
+mod address_groups;
 mod background;
 mod bulk;
 mod churn;
 mod clocks;
-mod framing;
+mod forged_contacts;
 mod full_table;
-mod greedy;
-mod idlers;
+mod idle_contacts;
 mod lookups;
+mod modes;
 mod neighbourhood;
 mod network_size;
+mod non_storing;
 mod offers;
 mod peer_records;
 mod proximity;
@@ -20,9 +21,8 @@ mod records;
 mod refusals;
 mod repair;
 mod replicas;
-mod roles;
-mod silence;
 mod simulation;
+mod single_requests;
 mod store;
 mod sybils;
 mod wide;

@@ -3,9 +3,9 @@
 //! every list.
 #![no_main]
 
-#[path = "../../../kad-core/tests/machine/life.rs"]
-mod life;
+#[path = "../../../kad-core/tests/machine/driver.rs"]
+mod driver;
 
 libfuzzer_sys::fuzz_target!(|choices: &[u8]| {
-    life::run(choices);
+    driver::run(choices);
 });
