@@ -140,7 +140,13 @@ impl<A: Address> QueryTask<A> for IncomingOffer<A> {
             _ => None,
         };
         let value = self.in_state(State::Fetching(from.id)).next();
-        value.ok_or(InvalidResponse)?.on_result(record);
+        let value = value.ok_or(InvalidResponse)?;
+        // Only the offered key has passed admission.
+        let is_other = |record: &Record| record.key() != value.key || record.kind() != Kind::Immutable;
+        if record.as_ref().is_some_and(is_other) {
+            return Err(InvalidResponse);
+        }
+        value.on_result(record);
         Ok(Vec::new().into())
     }
 
@@ -181,5 +187,39 @@ impl<A> OfferedValue<A> {
 
     fn on_result(&mut self, record: Option<Record>) {
         self.state = record.map_or(State::Missing, |record| State::Found(record.renewed(self.expiry)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::*;
+    use crate::{NetworkId, Parameters, Rules};
+
+    #[test]
+    fn a_holder_cannot_substitute_another_record_for_the_offered_one() {
+        let parameters = Parameters::default();
+        let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+        let (now, expiry) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+        let other = Record::immutable(b"other", expiry, &rules, now).expect("a small value");
+        let holder = Contact::new(NodeId::default(), 1_u32);
+        let mut task = IncomingOffer {
+            from: holder,
+            reply_to: ReplyId(0),
+            values: vec![OfferedValue::new(Key::default(), expiry, vec![holder], None)],
+        };
+        assert!(matches!(task.next(None, true), QueryAction::Store(_)));
+        task.on_store_reply(StoreReply::Failed);
+        assert!(matches!(task.next(None, true), QueryAction::Ask(..)));
+        let response = Response::Values {
+            found: vec![Found::Record(other)],
+            next: None,
+            closer: Vec::new(),
+        };
+        assert!(task.on_response(&holder, response).is_err());
+        task.on_failure(holder.id);
+        assert!(matches!(task.next(None, true), QueryAction::Finish));
+        assert_eq!(task.verdicts(), [Verdict::Wanted]);
     }
 }
