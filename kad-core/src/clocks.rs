@@ -14,7 +14,7 @@
 
 use alloc::vec::Vec;
 
-use crate::{Duration, Instant, NodeId, Now, UnixTime};
+use crate::{Duration, Event, Instant, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as that of the samples
 /// of the network size.
@@ -66,15 +66,6 @@ pub(crate) struct Clocks {
     /// From when on this node's clock is trusted.
     trusted_from: Instant,
     warned: bool,
-}
-
-/// A change to report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
-    /// The clock is wrong by this number of seconds.
-    Off(i64),
-    /// The clock is right again.
-    Right,
 }
 
 impl Clocks {
@@ -166,17 +157,17 @@ impl Clocks {
         Some(middle.saturating_add(middle.signum() * 500) / 1000)
     }
 
-    /// The change to report for an offset.
-    pub(crate) fn check(&mut self, offset: Option<i64>) -> Option<Change> {
+    /// The event for an offset, if the clock has become wrong or is right again.
+    pub(crate) fn check<A>(&mut self, offset: Option<i64>) -> Option<Event<A>> {
         let offset = offset?;
         match (self.warned, offset.unsigned_abs()) {
             (false, off) if off > WARNING_OFFSET => {
                 self.warned = true;
-                Some(Change::Off(offset))
+                Some(Event::ClockOff { offset })
             }
             (true, off) if off <= RECOVERY_OFFSET => {
                 self.warned = false;
-                Some(Change::Right)
+                Some(Event::ClockRight)
             }
             _ => None,
         }
@@ -357,12 +348,13 @@ mod tests {
     #[test]
     fn an_offset_is_warned_of_once_and_once_more_when_it_has_ended() {
         let mut clocks = Clocks::new(Instant::ZERO);
-        assert_eq!(clocks.check(None), None);
-        assert_eq!(clocks.check(Some(-60)), None);
-        assert_eq!(clocks.check(Some(-61)), Some(Change::Off(-61)));
-        assert_eq!(clocks.check(Some(-5_000)), None);
-        assert_eq!(clocks.check(Some(31)), None);
-        assert_eq!(clocks.check(Some(30)), Some(Change::Right));
-        assert_eq!(clocks.check(Some(31)), None);
+        let mut check = |offset| clocks.check::<u32>(offset);
+        assert_eq!(check(None), None);
+        assert_eq!(check(Some(-60)), None);
+        assert_eq!(check(Some(-61)), Some(Event::ClockOff { offset: -61 }));
+        assert_eq!(check(Some(-5_000)), None);
+        assert_eq!(check(Some(31)), None);
+        assert_eq!(check(Some(30)), Some(Event::ClockRight));
+        assert_eq!(check(Some(31)), None);
     }
 }

@@ -4,13 +4,12 @@ use alloc::vec::Vec;
 
 use super::Kademlia;
 use super::lookups::MAINTENANCE_PARALLELISM;
-use crate::clocks::Change;
 use crate::lookup::Lookup;
 use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
 use crate::query::{FindNode, Task};
 use crate::table::Entry;
 use crate::timers::Timer;
-use crate::{Address, Contact, Duration, Event, NodeId};
+use crate::{Address, Contact, Duration, NodeId};
 
 /// A node of a small network pings contacts that were idle for this time when a client asks for contacts.
 const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
@@ -157,10 +156,9 @@ impl<A: Address> Kademlia<A> {
         let is_unread =
             |entry: &Entry<'_, A>| entry.failures == 0 && !self.clocks.has_reading(entry.contact.id);
         self.probe_all(contacts_of(self.table.contacts().filter(is_unread).take(count)));
-        match self.clocks.check(self.clocks.offset(self.now, self.table.len())) {
-            Some(Change::Off(offset)) => self.emit(Event::ClockOff { offset }),
-            Some(Change::Right) => self.emit(Event::ClockRight),
-            None => {}
+        let offset = self.clocks.offset(self.now, self.table.len());
+        if let Some(event) = self.clocks.check(offset) {
+            self.emit(event);
         }
     }
 
