@@ -213,7 +213,7 @@ impl<A: Address> Query<A> {
     /// Whether it republishes own records, or reads the newer version of one.
     pub(crate) fn is_republishing(&self) -> bool {
         match &self.task {
-            Task::Store(task) => task.reason() == StoreReason::Replicate,
+            Task::Store(task) => task.reason() == StoreReason::Republish,
             Task::Publish(_) | Task::FindValue(_) => self.id.is_none(),
             _ => false,
         }

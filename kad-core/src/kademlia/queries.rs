@@ -296,7 +296,7 @@ impl<A: Address> Kademlia<A> {
                     self.on_refetched(task.newest());
                 }
             }
-            Task::Store(task) if task.reason() == StoreReason::Replicate => {
+            Task::Store(task) if task.reason() == StoreReason::Republish => {
                 self.continue_scan(task.is_stored_locally());
             }
             Task::FindNode(_) if is_own => {

@@ -124,7 +124,7 @@ impl<A: Address> Kademlia<A> {
         let replicas = record.replicas().of(self.config.k);
         let lookup = self.lookup(record.key(), replicas, MAINTENANCE_PARALLELISM);
         let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
-        let task = StoreTask::new(record, None, StoreReason::Replicate, &policy, usize::MAX);
+        let task = StoreTask::new(record, None, StoreReason::Republish, &policy, usize::MAX);
         self.stats.replications += 1;
         self.start(None, Task::Store(task), Some(lookup));
     }

@@ -45,7 +45,7 @@ pub(crate) enum StoreReason {
     /// The application publishes it; `pin` makes it the node's own.
     Publish { pin: bool },
     /// The node republishes its own record, and stores when it is due next.
-    Replicate,
+    Republish,
     /// Read repair: holders of an older version get the newest.
     Repair,
 }
@@ -88,7 +88,7 @@ impl<A: Address> StoreTask<A> {
     }
 
     pub(crate) fn republishes(&self, key: Key) -> bool {
-        self.reason == StoreReason::Replicate && self.record.key() == key
+        self.reason == StoreReason::Republish && self.record.key() == key
     }
 
     const fn pins(&self) -> bool {
@@ -176,7 +176,7 @@ impl<A: Address> StoreTask<A> {
 
     /// Whether this node republishes the record.
     fn is_own(&self) -> bool {
-        self.pins() || self.reason == StoreReason::Replicate
+        self.pins() || self.reason == StoreReason::Republish
     }
 
     fn put_locally(&mut self) -> QueryAction<A> {

@@ -335,8 +335,8 @@ impl<A: Address> RegionPlacement<A> {
     pub(super) fn is_mostly_answered(&self) -> bool {
         let count = |wanted: fn(&&Recipient<A>) -> bool| self.nodes.iter().filter(wanted).count();
         let answered = count(|node| node.has_answered);
-        let silent = count(|node| node.sent.is_some() && !node.has_answered);
-        answered + silent < A_FEW || silent <= answered
+        let pending = count(|node| node.sent.is_some() && !node.has_answered);
+        answered + pending < A_FEW || pending <= answered
     }
 
     /// A node has answered a STORE or OFFER, maybe after it was abandoned.
