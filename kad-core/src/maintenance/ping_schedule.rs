@@ -4,9 +4,9 @@
 //! response postpones that, so a node with traffic sends few of these PINGs.
 //!
 //! - A contact is due when it was idle for the interval less a sixty-fourth, which is left for a second attempt.
-//! - Contacts are pinged in *rounds* of at most [`PINGS_PER_ROUND`], those that were idle for longest first, with a pause between
-//!   two rounds. So there are no bursts, even if all contacts answered in the same minute, as for a node that has just
-//!   joined.
+//! - Contacts are pinged in *rounds* of at most [`PINGS_PER_ROUND`], those that were idle for longest first, with a
+//!   pause between two rounds. So there are no bursts, even if all contacts answered in the same minute, as for a node
+//!   that has just joined.
 //! - Full rounds for all contacts take half of the idle time. Each round has as few contacts as possible such that full
 //!   later rounds reach all others in time. So most contacts are pinged when they are due, and those that are due at
 //!   the same time some rounds before.
@@ -52,8 +52,8 @@ impl PingSchedule {
         self.pinged_before
     }
 
-    /// The number of contacts to PING now, at most [`PINGS_PER_ROUND`]: the first of `last_seen`, which has the last responses of the
-    /// contacts that were not pinged yet, ascending. `contacts` is the size of the table.
+    /// The number of contacts to PING now, at most [`PINGS_PER_ROUND`]: the first of `last_seen`, which has the last
+    /// responses of the contacts that were not pinged yet, ascending. `contacts` is the size of the table.
     pub(crate) fn plan(
         &mut self,
         refresh: Duration,

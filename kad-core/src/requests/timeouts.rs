@@ -132,11 +132,15 @@ impl TimeoutEstimator {
                 let ping_hedge = rtt + self.excess.get().max(config.hedge_floor / 2);
                 // A round trip that was measured once, while joining, is no reason to wait longer than most responses
                 // take.
-                let (p95, longest) = match self.known.get() {
+                let (max_hedge, max_abandon) = match self.known.get() {
                     Duration::ZERO => (Duration::MAX, Duration::MAX),
                     p95 => (2 * p95 + config.hedge_floor, 4 * p95 + slack),
                 };
-                (hedge.min(p95), ping_hedge.min(p95), abandon.min(longest))
+                (
+                    hedge.min(max_hedge),
+                    ping_hedge.min(max_hedge),
+                    abandon.min(max_abandon),
+                )
             }
             _ => {
                 let (hedge, abandon) = self.deadlines_of_unknown(config, slack);
@@ -151,7 +155,10 @@ impl TimeoutEstimator {
                 abandon: OFFER_RESPONSE_TIMEOUT,
                 fail: OFFER_RESPONSE_TIMEOUT,
             },
-            _ if kind.waits_for_disk() => {
+            RequestKind::Store { .. }
+            | RequestKind::Offer { .. }
+            | RequestKind::Compare { .. }
+            | RequestKind::Fetch => {
                 let abandon = abandon.max(config.store_floor);
                 Deadlines {
                     hedge,
@@ -179,7 +186,7 @@ impl TimeoutEstimator {
                     fail,
                 }
             }
-            _ => Deadlines { hedge, abandon, fail },
+            RequestKind::FindNode => Deadlines { hedge, abandon, fail },
         }
     }
 

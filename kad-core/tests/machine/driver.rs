@@ -1,6 +1,6 @@
-//! A driver that runs one machine under arbitrary inputs: commands, requests, answers to live and stale ids, wrong kinds of
-//! answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer includes
-//! this file.
+//! A driver that runs one machine under arbitrary inputs: commands, requests, answers to live and stale ids, wrong
+//! kinds of answers, jumps of both clocks. [`Checked`] checks the outputs; this file only makes the inputs. The fuzzer
+//! includes this file.
 
 use std::sync::{Arc, LazyLock};
 
