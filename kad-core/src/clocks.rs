@@ -2,11 +2,11 @@
 //!
 //! Every PONG has the wall clock of its sender. Its difference to the *monotonic* clock of this node is stored, so that
 //! a change of this node's wall clock has its full effect at once. If the wall clock jumps ahead, the machine may have
-//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are PINGed again.
+//! slept while its monotonic clock stood still: then all differences are dropped, and some contacts are pinged again.
 //!
 //! The offset is the median over the 32 contacts of the table that answered a PING last: it is between two honest ones
-//! while fewer than half of these lie. Peers that are PINGed more often, because they are new or idle, are
-//! overrepresented. Each address group has one vote.
+//! while fewer than half of these lie. Peers that are pinged more often, because they are new or idle, are
+//! overrepresented. Each address group (IPv4 /24, IPv6 /48) counts once, with its latest reading.
 //!
 //! The offset is reported and can only delay the removal of records: they are removed once they have expired by this
 //! node's clock and by those of the contacts ([`Clocks::earliest`]). If a node set its clock by its peers, they could
@@ -14,50 +14,47 @@
 
 use alloc::vec::Vec;
 
-use crate::{Duration, Instant, NodeId, Now, UnixTime};
+use crate::{Duration, Event, Instant, NodeId, Now, UnixTime};
 
 /// Contacts whose clocks are stored; beyond, the oldest is dropped. Their median is as precise as that of the samples
 /// of the network size.
 const MAX_CLOCKS: usize = 32;
 
 /// The least number of clocks for an estimate: two of five may be wrong.
-const ENOUGH: usize = 5;
+const MIN_READINGS: usize = 5;
 
 /// The least share of the contacts that could count, in percent: most of the first few may be wrong by chance.
-const ENOUGH_OF_ALL: usize = 75;
-
-/// Contacts of one address group (IPv4 /24, IPv6 /48) that count; a newer one replaces the oldest.
-const MAX_PER_SITE: usize = 1;
+const MIN_PERCENT: usize = 75;
 
 /// The offset in seconds that causes a warning. Records are refused from
 /// [`MAX_CLOCK_SKEW`](crate::record::MAX_CLOCK_SKEW) on, ten times as much; synchronized clocks are right to a fraction
 /// of a second.
-const WORTH_A_WARNING: u64 = 60;
+const WARNING_OFFSET: u64 = 60;
 
 /// The offset in seconds at which a warning ends, lower to prevent repeated warnings.
-const AS_GOOD_AS_NONE: u64 = 30;
+const RECOVERY_OFFSET: u64 = 30;
 
 /// If the wall clock advances by this many seconds more than the monotonic one between two inputs, it was set, or the
 /// monotonic clock stood still.
-const SLEPT: i64 = WORTH_A_WARNING.cast_signed();
+const JUMP_THRESHOLD: i64 = WARNING_OFFSET.cast_signed();
 
 /// No record is removed in this time after a start, and after the wall clock jumped ahead: without a network, or with a
 /// wrong time server, it may be years ahead until it is set.
-const UNTRUSTED: Duration = Duration::from_secs(3600);
+const DISTRUST_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Contacts that are PINGed at once after all clocks were dropped. The network of a machine that has just resumed may
+/// Contacts that are pinged at once after all clocks were dropped. The network of a machine that has just resumed may
 /// still be down, and contacts that fail twice leave the table.
-const ASKED_AT_ONCE: usize = 8;
+const PINGS_AT_ONCE: usize = 8;
 
 /// The clock of one contact, in 24 bytes.
 #[derive(Debug)]
 struct Reading {
     /// The first 64 bits of its id.
-    of: u64,
-    /// Zero if its address has none.
-    site: u64,
+    peer: u64,
+    /// Its address group; zero if it has none.
+    subnet: u64,
     /// Its wall clock minus the monotonic clock of this node, in milliseconds.
-    apart: i64,
+    skew: i64,
 }
 
 /// The readings, oldest first.
@@ -65,19 +62,10 @@ struct Reading {
 pub(crate) struct Clocks {
     readings: Vec<Reading>,
     /// Contacts to PING after all clocks were dropped.
-    unasked: usize,
+    pings_due: usize,
     /// From when on this node's clock is trusted.
     trusted_from: Instant,
     warned: bool,
-}
-
-/// A change to report.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Change {
-    /// The clock is wrong by this number of seconds.
-    Off(i64),
-    /// The clock is right again.
-    Right,
 }
 
 impl Clocks {
@@ -85,69 +73,63 @@ impl Clocks {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             readings: Vec::new(),
-            unasked: 0,
-            trusted_from: now + UNTRUSTED,
+            pings_due: 0,
+            trusted_from: now + DISTRUST_PERIOD,
             warned: false,
         }
     }
 
     /// Compares this node's clocks at two consecutive inputs.
     pub(crate) fn on_input(&mut self, before: Now, now: Now) {
-        let ahead = apart(now).saturating_sub(apart(before));
-        if ahead > SLEPT * 1000 {
-            self.trusted_from = now.monotonic + UNTRUSTED;
+        let ahead = skew(now).saturating_sub(skew(before));
+        if ahead > JUMP_THRESHOLD * 1000 {
+            self.trusted_from = now.monotonic + DISTRUST_PERIOD;
             if !self.readings.is_empty() {
                 self.readings.clear();
-                self.unasked = MAX_CLOCKS;
+                self.pings_due = MAX_CLOCKS;
             }
         }
     }
 
     /// The number of contacts to PING now only for their clocks.
-    pub(crate) fn take_unasked(&mut self) -> usize {
-        let some = self.unasked.min(ASKED_AT_ONCE);
-        self.unasked -= some;
+    pub(crate) fn take_pings(&mut self) -> usize {
+        let some = self.pings_due.min(PINGS_AT_ONCE);
+        self.pings_due -= some;
         // No record is removed before one clock is known.
         some.max(usize::from(self.readings.is_empty()))
     }
 
     /// Whether the clock of a contact is known.
-    pub(crate) fn has_heard(&self, id: NodeId) -> bool {
+    pub(crate) fn has_reading(&self, id: NodeId) -> bool {
         let [first, ..] = id.to_limbs();
-        self.readings.iter().any(|reading| reading.of == first)
+        self.readings.iter().any(|reading| reading.peer == first)
     }
 
     /// Stores the wall clock of a contact at an instant of this node's monotonic clock.
-    pub(crate) fn read(&mut self, of: NodeId, site: Option<u64>, unix: UnixTime, at: Instant) {
-        let ([of, ..], site) = (of.to_limbs(), site.unwrap_or_default());
-        let apart = millis(unix).saturating_sub(monotonic_millis(at));
-        self.readings.retain(|reading| reading.of != of);
-        let same_site = |reading: &Reading| site != 0 && reading.site == site;
-        let of_site = self.readings.iter().filter(|reading| same_site(reading)).count();
-        if of_site >= MAX_PER_SITE
-            && let Some(oldest) = self.readings.iter().position(same_site)
-        {
-            self.readings.remove(oldest);
-        }
+    pub(crate) fn read(&mut self, peer: NodeId, subnet: Option<u64>, unix: UnixTime, at: Instant) {
+        let ([peer, ..], subnet) = (peer.to_limbs(), subnet.unwrap_or_default());
+        let skew = millis(unix).saturating_sub(monotonic_millis(at));
+        self.readings
+            .retain(|reading| reading.peer != peer && (subnet == 0 || reading.subnet != subnet));
         if self.readings.len() >= MAX_CLOCKS {
             self.readings.remove(0);
         }
         if self.readings.len() == self.readings.capacity() {
             // Most nodes of a simulated network have few.
-            self.readings.reserve_exact(ENOUGH);
+            self.readings.reserve_exact(MIN_READINGS);
         }
-        self.readings.push(Reading { of, site, apart });
+        self.readings.push(Reading { peer, subnet, skew });
     }
 
     /// By how many seconds the clocks of the contacts are ahead of this node's one, less than zero if they are behind;
     /// `None` if too few are known.
     pub(crate) fn offset(&self, now: Now, contacts: usize) -> Option<i64> {
-        let enough = (contacts.min(MAX_CLOCKS) * ENOUGH_OF_ALL / 100).max(ENOUGH);
+        let enough = (contacts.min(MAX_CLOCKS) * MIN_PERCENT / 100).max(MIN_READINGS);
         self.median(now).filter(|_| self.readings.len() >= enough)
     }
 
     /// This node's wall clock, or that of the contacts if it is earlier, because removing a record is final. `None`
-    /// while this node's clock is not [trusted](UNTRUSTED), and while there are contacts but no clock is known.
+    /// while this node's clock is not [trusted](DISTRUST_PERIOD), and while there are contacts but no clock is known.
     pub(crate) fn earliest(&self, now: Now, contacts: usize) -> Option<UnixTime> {
         if now.monotonic < self.trusted_from {
             return None;
@@ -159,13 +141,12 @@ impl Clocks {
 
     /// The median offset in seconds.
     fn median(&self, now: Now) -> Option<i64> {
-        let own = apart(now);
-        let mut room = [0; MAX_CLOCKS];
-        let known = self.readings.len();
-        for (place, reading) in room.iter_mut().zip(&self.readings) {
-            *place = reading.apart.saturating_sub(own);
+        let own = skew(now);
+        let mut buffer = [0; MAX_CLOCKS];
+        let known = &mut buffer[..self.readings.len()];
+        for (offset, reading) in known.iter_mut().zip(&self.readings) {
+            *offset = reading.skew.saturating_sub(own);
         }
-        let known = &mut room[..known];
         known.sort_unstable();
         let half = known.len() / 2;
         let middle = match known.len() {
@@ -176,17 +157,17 @@ impl Clocks {
         Some(middle.saturating_add(middle.signum() * 500) / 1000)
     }
 
-    /// The change to report for an offset.
-    pub(crate) fn note(&mut self, offset: Option<i64>) -> Option<Change> {
+    /// The event for an offset, if the clock has become wrong or is right again.
+    pub(crate) fn check<A>(&mut self, offset: Option<i64>) -> Option<Event<A>> {
         let offset = offset?;
         match (self.warned, offset.unsigned_abs()) {
-            (false, off) if off > WORTH_A_WARNING => {
+            (false, off) if off > WARNING_OFFSET => {
                 self.warned = true;
-                Some(Change::Off(offset))
+                Some(Event::ClockOff { offset })
             }
-            (true, off) if off <= AS_GOOD_AS_NONE => {
+            (true, off) if off <= RECOVERY_OFFSET => {
                 self.warned = false;
-                Some(Change::Right)
+                Some(Event::ClockRight)
             }
             _ => None,
         }
@@ -194,7 +175,7 @@ impl Clocks {
 }
 
 /// This node's wall clock less the monotonic one, in milliseconds.
-fn apart(now: Now) -> i64 {
+fn skew(now: Now) -> i64 {
     millis(now.unix).saturating_sub(monotonic_millis(now.monotonic))
 }
 
@@ -250,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_heard_before_a_sleep_is_forgotten_and_what_was_heard_before_a_clock_was_set_back_is_not() {
+    fn readings_are_dropped_after_a_sleep_but_not_when_the_clock_is_set_back() {
         for (ahead, left) in [
             (-86_400, 7),
             (0, 7),
@@ -264,18 +245,18 @@ mod tests {
             clocks.on_input(now(100, 0), now(100, ahead));
             assert_eq!(clocks.readings.len(), left, "{ahead} s");
         }
-        // A node that sleeps for an hour and hears its contacts again.
+        // A node that sleeps for an hour and reads the clocks of its contacts again.
         let mut clocks = read([0; 7]);
-        assert_eq!(clocks.take_unasked(), 0);
+        assert_eq!(clocks.take_pings(), 0);
         assert_eq!(
-            Clocks::new(Instant::ZERO).take_unasked(),
+            Clocks::new(Instant::ZERO).take_pings(),
             1,
-            "of none that was heard, one is asked"
+            "without a reading, one contact is pinged"
         );
         clocks.on_input(now(100, 0), now(100, 3_600));
         clocks.on_input(now(100, 3_600), now(100, 7_200));
         assert_eq!(clocks.offset(now(100, 3_600), 7), None);
-        let asked: Vec<_> = (0..6).map(|_| clocks.take_unasked()).collect();
+        let asked: Vec<_> = (0..6).map(|_| clocks.take_pings()).collect();
         assert_eq!(asked, [8, 8, 8, 8, 1, 1]);
         for n in 0..7 {
             let unix = UnixTime::from_secs(UNIX + 3_700 + n);
@@ -285,21 +266,21 @@ mod tests {
     }
 
     #[test]
-    fn records_end_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
+    fn records_expire_by_the_earlier_of_the_own_clock_and_those_of_the_contacts() {
         let at = |clocks: &Clocks, ahead| clocks.earliest(now(3_600, ahead), 3);
         let right = Some(now(3_600, 0).unix);
         // One that is years ahead, one that is right, and one that starts in the past.
         assert_eq!(at(&read([0]), 300_000_000), right);
         assert_eq!(at(&read([0, 0, 900]), 0), right);
         assert_eq!(at(&read([0; 5]), -86_400), Some(now(3_600, -86_400).unix));
-        // Contacts that were not heard yet may say otherwise; without any there is only this node's clock.
-        let unheard = Clocks::new(Instant::ZERO);
-        assert_eq!(at(&unheard, 0), None);
-        assert_eq!(unheard.earliest(now(3_600, 0), 0), right);
+        // Contacts without a reading may differ; without any there is only this node's clock.
+        let unread = Clocks::new(Instant::ZERO);
+        assert_eq!(at(&unread, 0), None);
+        assert_eq!(unread.earliest(now(3_600, 0), 0), right);
     }
 
     #[test]
-    fn no_record_ends_in_the_hour_after_a_start_or_after_the_clock_went_ahead() {
+    fn no_record_expires_in_the_hour_after_a_start_or_after_the_clock_went_ahead() {
         let mut clocks = read([0; 7]);
         assert_eq!(clocks.earliest(now(3_599, 0), 3), None);
         assert!(clocks.earliest(now(3_600, 0), 3).is_some());
@@ -311,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn few_contacts_say_nothing() {
+    fn few_readings_give_no_offset() {
         let clocks = read([900; 5]);
         assert_eq!(offset(&clocks, now(9, 0)), Some(900));
         assert_eq!(clocks.offset(now(9, 0), 7), Some(900));
@@ -320,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_few_of_many_contacts_say_nothing() {
+    fn the_first_few_of_many_contacts_give_no_offset() {
         assert_eq!(read([900; 23]).offset(now(99, 0), 500), None);
         assert_eq!(read([900; 24]).offset(now(99, 0), 500), Some(900));
         assert_eq!(read([900; 7]).offset(now(99, 0), 10), Some(900));
@@ -346,19 +327,19 @@ mod tests {
     }
 
     #[test]
-    fn each_contact_and_each_site_counts_once() {
+    fn each_contact_and_each_address_group_counts_once() {
         let mut clocks = read([0; 5]);
         for lie in 0..100 {
             let at = now(lie, 0).monotonic;
             clocks.read(id(9), None, UnixTime::from_secs(lie), at);
             clocks.read(id(100 + lie), Some(1), UnixTime::from_secs(lie), at);
         }
-        assert_eq!(clocks.readings.len(), 5 + 1 + MAX_PER_SITE);
+        assert_eq!(clocks.readings.len(), 5 + 1 + 1);
         assert_eq!(offset(&clocks, now(100, 0)), Some(0));
     }
 
     #[test]
-    fn the_oldest_reading_makes_room() {
+    fn the_oldest_reading_is_dropped() {
         let clocks = read((0..100).map(|n| if n < 68 { 900 } else { 0 }));
         assert_eq!(clocks.readings.len(), MAX_CLOCKS);
         assert_eq!(offset(&clocks, now(200, 0)), Some(0));
@@ -367,12 +348,13 @@ mod tests {
     #[test]
     fn an_offset_is_warned_of_once_and_once_more_when_it_has_ended() {
         let mut clocks = Clocks::new(Instant::ZERO);
-        assert_eq!(clocks.note(None), None);
-        assert_eq!(clocks.note(Some(-60)), None);
-        assert_eq!(clocks.note(Some(-61)), Some(Change::Off(-61)));
-        assert_eq!(clocks.note(Some(-5_000)), None);
-        assert_eq!(clocks.note(Some(31)), None);
-        assert_eq!(clocks.note(Some(30)), Some(Change::Right));
-        assert_eq!(clocks.note(Some(31)), None);
+        let mut check = |offset| clocks.check::<u32>(offset);
+        assert_eq!(check(None), None);
+        assert_eq!(check(Some(-60)), None);
+        assert_eq!(check(Some(-61)), Some(Event::ClockOff { offset: -61 }));
+        assert_eq!(check(Some(-5_000)), None);
+        assert_eq!(check(Some(31)), None);
+        assert_eq!(check(Some(30)), Some(Event::ClockRight));
+        assert_eq!(check(Some(31)), None);
     }
 }

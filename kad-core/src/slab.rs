@@ -1,41 +1,35 @@
-//! Places that are reused, and handles that know when theirs was.
+//! A slab with generational handles, for queries, requests and store operations.
 //!
-//! Most nodes are idle most of the time, and what is under way at once has no small bound, so a slab that is empty owns
-//! no memory.
+//! An empty slab owns no memory, because most nodes are idle most of the time.
 
 use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
 
-/// Values at stable places. A handle names a place and the generation of its use, so a late answer never meets the
-/// wrong value.
+/// Values at stable indexes. Indexes are reused, but a late response never finds the value of a later request.
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
-    places: Vec<Place<T>>,
+    /// Each value with its generation.
+    entries: Vec<Option<(u32, T)>>,
     free: Vec<u32>,
-    /// The generation of the next value. One count for all places, so that it outlives them.
-    next: u32,
-}
-
-#[derive(Debug)]
-struct Place<T> {
-    generation: u32,
-    value: Option<T>,
+    /// One counter for all entries, so that it outlives them.
+    next_generation: u32,
 }
 
 /// Names a value of a [`Slab`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Handle {
-    pub(crate) place: u32,
+    index: u32,
     generation: u32,
 }
 
 impl Handle {
     pub(crate) const fn to_u64(self) -> u64 {
-        (self.generation as u64) << 32 | self.place as u64
+        (self.generation as u64) << 32 | self.index as u64
     }
 
     pub(crate) const fn from_u64(id: u64) -> Self {
         Self {
-            place: id as u32,
+            index: id as u32,
             generation: (id >> 32) as u32,
         }
     }
@@ -44,84 +38,85 @@ impl Handle {
 impl<T> Slab<T> {
     pub(crate) const fn new() -> Self {
         Self {
-            places: Vec::new(),
+            entries: Vec::new(),
             free: Vec::new(),
-            next: 0,
+            next_generation: 0,
         }
     }
 
     pub(crate) const fn len(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.entries.len() - self.free.len()
     }
 
     pub(crate) fn insert(&mut self, value: T) -> Handle {
-        let generation = self.next;
-        self.next = generation.wrapping_add(1);
-        let entry = Place {
-            generation,
-            value: Some(value),
-        };
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.places[place as usize] = entry;
-                place
+        let generation = self.next_generation;
+        self.next_generation = generation.wrapping_add(1);
+        let index = self.free.pop().unwrap_or_else(|| {
+            if self.entries.len() == self.entries.capacity() {
+                // A Vec begins with four entries. Most nodes have one query, which takes some hundred bytes.
+                self.entries.reserve_exact((self.entries.len() / 2).max(1));
             }
-            None => {
-                if self.places.len() == self.places.capacity() {
-                    // A Vec begins with four, and a query alone takes some hundred bytes. Most nodes have one.
-                    self.places.reserve_exact((self.places.len() / 2).max(1));
-                }
-                self.places.push(entry);
-                (self.places.len() - 1) as u32
-            }
-        };
-        Handle { place, generation }
+            self.entries.push(None);
+            (self.entries.len() - 1) as u32
+        });
+        self.entries[index as usize] = Some((generation, value));
+        Handle { index, generation }
+    }
+
+    pub(crate) fn get(&self, handle: Handle) -> Option<&T> {
+        let (generation, value) = self.entries.get(handle.index as usize)?.as_ref()?;
+        (*generation == handle.generation).then_some(value)
     }
 
     pub(crate) fn get_mut(&mut self, handle: Handle) -> Option<&mut T> {
-        let place = self.places.get_mut(handle.place as usize)?;
-        if place.generation == handle.generation {
-            place.value.as_mut()
-        } else {
-            None
-        }
+        let (generation, value) = self.entries.get_mut(handle.index as usize)?.as_mut()?;
+        (*generation == handle.generation).then_some(value)
     }
 
     pub(crate) fn remove(&mut self, handle: Handle) -> Option<T> {
-        let place = self.places.get_mut(handle.place as usize)?;
-        if place.generation != handle.generation {
-            return None;
-        }
-        let value = place.value.take()?;
+        let entry = self.entries.get_mut(handle.index as usize)?;
+        let (_, value) = entry.take_if(|(generation, _)| *generation == handle.generation)?;
         if self.len() == 1 {
-            (self.places, self.free) = (Vec::new(), Vec::new());
+            (self.entries, self.free) = (Vec::new(), Vec::new());
         } else {
-            self.free.push(handle.place);
+            self.free.push(handle.index);
         }
         Some(value)
     }
 
-    /// The handle of whatever is at a place now.
-    pub(crate) fn handle_at(&self, place: u32) -> Option<Handle> {
-        let entry = self.places.get(place as usize)?;
-        entry.value.as_ref().map(|_| Handle {
-            place,
-            generation: entry.generation,
-        })
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.entries.iter().flatten().map(|(_, value)| value)
     }
 
     pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.places.iter_mut().filter_map(|entry| entry.value.as_mut())
+        self.entries.iter_mut().flatten().map(|(_, value)| value)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
-        self.places.iter().enumerate().filter_map(|(place, entry)| {
-            let handle = Handle {
-                place: place as u32,
-                generation: entry.generation,
-            };
-            entry.value.as_ref().map(|value| (handle, value))
+    /// The handles of the values that match.
+    pub(crate) fn handles(&self, matches: impl Fn(&T) -> bool) -> impl Iterator<Item = Handle> {
+        (0..).zip(&self.entries).filter_map(move |(index, entry)| {
+            let &(generation, ref value) = entry.as_ref()?;
+            matches(value).then_some(Handle { index, generation })
         })
+    }
+
+    pub(crate) fn find(&self, matches: impl Fn(&T) -> bool) -> Option<Handle> {
+        self.handles(matches).next()
+    }
+}
+
+/// Only for a handle that the caller has just checked. Handles from inputs need [`Slab::get`].
+impl<T> Index<Handle> for Slab<T> {
+    type Output = T;
+
+    fn index(&self, handle: Handle) -> &T {
+        self.get(handle).expect("the caller has checked the handle")
+    }
+}
+
+impl<T> IndexMut<Handle> for Slab<T> {
+    fn index_mut(&mut self, handle: Handle) -> &mut T {
+        self.get_mut(handle).expect("the caller has checked the handle")
     }
 }
 
@@ -135,7 +130,7 @@ mod tests {
         let first = slab.insert('a');
         assert_eq!(slab.remove(first), Some('a'));
         let second = slab.insert('b');
-        assert_eq!(second.place, first.place);
+        assert_eq!(second.index, first.index);
         assert_eq!(slab.get_mut(first), None);
         assert_eq!(slab.remove(first), None);
         assert_eq!(Handle::from_u64(second.to_u64()), second);
@@ -152,7 +147,7 @@ mod tests {
             assert_eq!(slab.remove(handle), Some(n));
         }
         assert_eq!(
-            (slab.len(), slab.places.capacity(), slab.free.capacity()),
+            (slab.len(), slab.entries.capacity(), slab.free.capacity()),
             (0, 0, 0)
         );
         let new: Vec<_> = (0..40).map(|n| slab.insert(100 + n)).collect();

@@ -5,16 +5,15 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
+use crate::slab::Handle;
 use crate::{Duration, Instant};
 
 /// What a deadline is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Timer {
-    /// The request in this place of the slab.
-    Request(u32),
-    /// The query in this place of the slab.
-    Query(u32),
-    /// Refresh, replication, expiry.
+    Request(Handle),
+    Query(Handle),
+    /// Bucket refreshes, PINGs, replication and expiry.
     Maintenance,
 }
 
@@ -31,36 +30,36 @@ impl Timers {
     }
 
     /// Sets or moves a deadline. `Instant::MAX` never comes.
-    pub(crate) fn set(&mut self, owner: Timer, at: Instant) {
-        self.clear(owner);
+    pub(crate) fn set(&mut self, timer: Timer, at: Instant) {
+        self.clear(timer);
         if at < Instant::MAX {
-            self.queue.insert((at, owner));
-            self.deadlines.insert(owner, at);
+            self.queue.insert((at, timer));
+            self.deadlines.insert(timer, at);
         }
     }
 
     /// Removes a deadline.
-    pub(crate) fn clear(&mut self, owner: Timer) {
-        if let Some(at) = self.deadlines.remove(&owner) {
-            self.queue.remove(&(at, owner));
+    pub(crate) fn clear(&mut self, timer: Timer) {
+        if let Some(at) = self.deadlines.remove(&timer) {
+            self.queue.remove(&(at, timer));
         }
     }
 
     /// Removes and returns the earliest deadline if it is not after `now`.
     pub(crate) fn pop_due(&mut self, now: Instant) -> Option<Timer> {
-        let &(at, owner) = self.queue.first()?;
+        let &(at, timer) = self.queue.first()?;
         (at <= now).then(|| {
-            self.clear(owner);
-            owner
+            self.clear(timer);
+            timer
         })
     }
 
     /// Moves all deadlines that are not after `now` to just after it.
     pub(crate) fn postpone(&mut self, now: Instant) {
-        while let Some(&(at, owner)) = self.queue.first()
+        while let Some(&(at, timer)) = self.queue.first()
             && at <= now
         {
-            self.set(owner, now + Duration::from_micros(1));
+            self.set(timer, now.after(Duration::ZERO));
         }
     }
 }
@@ -77,7 +76,7 @@ mod tests {
     fn at_the_end_of_time_nothing_is_due() {
         let mut timers = Timers::default();
         timers.set(Timer::Maintenance, Instant::from_micros(5));
-        timers.set(Timer::Request(1), Instant::MAX);
+        timers.set(Timer::Request(Handle::from_u64(1)), Instant::MAX);
         timers.postpone(Instant::MAX);
         assert_eq!(timers.first(), None);
     }
@@ -86,29 +85,29 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         #[test]
-        fn behaves_like_a_sorted_map(actions in prop::collection::vec((0u8..3, 0u32..12, 0u64..50), 1..80)) {
+        fn behaves_like_a_sorted_map(actions in prop::collection::vec((0u8..3, 0u64..12, 0u64..50), 1..80)) {
             let mut timers = Timers::default();
             let mut model: BTreeMap<Timer, Instant> = BTreeMap::new();
             for (action, slot, at) in actions {
-                let owner = match slot {
+                let timer = match slot {
                     0 => Timer::Maintenance,
-                    slot if slot % 2 == 0 => Timer::Request(slot / 2),
-                    slot => Timer::Query(slot / 2),
+                    slot if slot % 2 == 0 => Timer::Request(Handle::from_u64(slot / 2)),
+                    slot => Timer::Query(Handle::from_u64(slot / 2)),
                 };
                 let at = Instant::from_micros(at);
                 match action {
                     0 => {
-                        timers.set(owner, at);
-                        model.insert(owner, at);
+                        timers.set(timer, at);
+                        model.insert(timer, at);
                     }
                     1 => {
-                        timers.clear(owner);
-                        model.remove(&owner);
+                        timers.clear(timer);
+                        model.remove(&timer);
                     }
                     _ => {
-                        let due = model.iter().map(|(&owner, &due)| (due, owner)).min().filter(|&(due, _)| due <= at);
-                        prop_assert_eq!(timers.pop_due(at), due.map(|(_, owner)| owner));
-                        due.map(|(_, owner)| model.remove(&owner));
+                        let due = model.iter().map(|(&timer, &due)| (due, timer)).min().filter(|&(due, _)| due <= at);
+                        prop_assert_eq!(timers.pop_due(at), due.map(|(_, timer)| timer));
+                        due.map(|(_, timer)| model.remove(&timer));
                     }
                 }
                 prop_assert_eq!(timers.first(), model.values().min().copied());

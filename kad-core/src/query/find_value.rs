@@ -2,38 +2,38 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::cmp::Ordering;
 
-use super::{InvalidResponse, Learned, QueryAction, QueryEnd, QueryTask, Region};
+use crate::density::Region;
 use crate::lookup::{Lookup, Step};
 use crate::record::{Record, precedence};
+use crate::task::{Hints, InvalidResponse, LocalOp, QueryAction, QueryEnd, QueryTask};
 use crate::{
-    Address, Contact, Duration, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request,
-    Response, Source, StoreReply, Want, outcome,
+    Address, Contact, Event, FindValue, Found, Holder, Kind, MAX_RECORDS, NodeId, Read, Request, Response,
+    Source, StoreOp, StoreReply, Want, outcome,
 };
 
-/// The most holders that a read remembers; a census of the k nearest and of those that were asked on the way fits.
+/// The most holders that a read reports; a census of the k nearest and of those that were asked on the way fits.
 const MAX_HOLDERS: usize = 128;
 
 /// The most further pages of providers that one holder is asked for.
 const MAX_PAGES: usize = 16;
 
 /// Nodes of a region that are asked for a record at once if the key is attacked: the first is likely to have it.
-const ASKED_AT_ONCE: usize = 3;
+const REGION_PARALLELISM: usize = 3;
 
 /// The most providers that a read collects. The first pages of [`PROVIDER_SOURCES`] holders may come on top.
-const MAX_GATHERED: usize = MAX_PAGES * MAX_RECORDS;
+const MAX_PROVIDERS: usize = MAX_PAGES * MAX_RECORDS;
 
 /// Address groups of holders that contribute to a list of providers, so that a single holder cannot choose all of it.
 const PROVIDER_SOURCES: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct FindValueTask<A> {
-    ask: FindValue,
+    request: FindValue,
     read: Read,
     /// This node's id, if this node stores for others: only then its own copy counts for a quorum.
     me: Option<NodeId>,
-    local: Local,
+    local: LocalOp,
     records: Vec<Record>,
     holders: Vec<Holder<A>>,
     /// Holders that have more providers, and the next page of each.
@@ -49,27 +49,19 @@ pub(crate) struct FindValueTask<A> {
 /// A further page of a holder's providers.
 #[derive(Debug, Clone, Copy)]
 struct Page {
-    /// The provider behind which it begins.
+    /// The provider after which it begins.
     after: NodeId,
     /// 1 for the page after the first answer.
     number: usize,
 }
 
-/// The state of this node's store, which is read first.
-#[derive(Debug, PartialEq, Eq)]
-enum Local {
-    Unasked,
-    Asked,
-    Answered,
-}
-
 impl<A: Address> FindValueTask<A> {
-    pub(crate) const fn new(ask: FindValue, read: Read, region: Region) -> Self {
+    pub(crate) const fn new(request: FindValue, read: Read, region: Region) -> Self {
         Self {
-            ask,
+            request,
             read,
             me: None,
-            local: Local::Unasked,
+            local: LocalOp::NotStarted,
             records: Vec::new(),
             holders: Vec::new(),
             pages: Vec::new(),
@@ -89,19 +81,12 @@ impl<A: Address> FindValueTask<A> {
         let wanted =
             |contact: &Contact<A>| self.region.wants(contact.id) && !self.asked.contains(&contact.id);
         match lookup.results().find(wanted) {
-            Some(contact) if idle || !self.asked.len().is_multiple_of(ASKED_AT_ONCE) => {
+            Some(contact) if idle || !self.asked.len().is_multiple_of(REGION_PARALLELISM) => {
                 self.asked.push(contact.id);
-                QueryAction::Ask(contact, Request::FindValue(self.ask))
+                QueryAction::Ask(contact, Request::FindValue(self.request))
             }
-            None if idle => self.look_further(),
+            None if idle => QueryAction::probe_next_part(&mut self.region),
             Some(_) | None => QueryAction::Wait,
-        }
-    }
-
-    fn look_further(&mut self) -> QueryAction<A> {
-        match self.region.next_part() {
-            Some(bucket) => QueryAction::ProbeRegion { bucket },
-            None => QueryAction::Finish,
         }
     }
 
@@ -122,7 +107,7 @@ impl<A: Address> FindValueTask<A> {
     fn has_enough_providers(&self) -> bool {
         // Providers that withdrew do not count.
         let live = self.records.iter().filter(|record| !record.is_tombstone());
-        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_GATHERED)
+        matches!(self.read, Read::Gather(wanted) if live.count() >= wanted || self.records.len() >= MAX_PROVIDERS)
     }
 
     fn has_enough_holders(&self, lookup: &Lookup<A>) -> bool {
@@ -130,47 +115,35 @@ impl<A: Address> FindValueTask<A> {
             Read::First => !self.records.is_empty(),
             // Writes reach the k nearest, so only these reliably have the newest version.
             Read::Quorum(holders) => {
-                let id = |holder: &Holder<A>| {
-                    holder
-                        .contact
-                        .as_ref()
-                        .map_or(self.me, |contact| Some(contact.id))
-                };
-                let nearest = self.holders.iter().filter_map(id);
+                let nearest = self
+                    .holders
+                    .iter()
+                    .filter_map(|holder| peer_id(holder).or(self.me));
                 nearest.filter(|id| lookup.is_among_nearest(*id)).count() >= holders
             }
             Read::Gather(_) => {
-                let sources = self
-                    .holders
-                    .iter()
-                    .map(|holder| holder.contact.as_ref().map(Source::of));
-                self.has_enough_providers() && sources.collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
+                let source = |holder: &Holder<A>| holder.contact.as_ref().map(Source::of);
+                self.has_enough_providers()
+                    && self.holders.iter().map(source).collect::<BTreeSet<_>>().len() >= PROVIDER_SOURCES
             }
             Read::Census => false,
         }
     }
 
-    /// Takes the records of a holder; `None` is this node's store.
+    /// Takes the records of a holder; `None` is the local store.
     pub(super) fn on_values(
         &mut self,
         from: Option<&Contact<A>>,
         found: Vec<Found>,
         next: Option<NodeId>,
     ) -> Result<(), InvalidResponse> {
-        let fits = |found: &Found| match found {
-            Found::Record(record) => {
-                self.ask.want == Want::Record
-                    && record.key() == self.ask.key
-                    && record.kind() == self.ask.kind
-            }
-            Found::Digest { .. } => self.ask.want == Want::Digest,
+        let FindValue { key, kind, want, .. } = self.request;
+        let matches = |found: &Found| match found {
+            Found::Record(record) => want == Want::Record && record.key() == key && record.kind() == kind,
+            Found::Digest { .. } => want == Want::Digest,
         };
-        let many = if self.ask.kind == Kind::Provider {
-            MAX_RECORDS
-        } else {
-            1
-        };
-        if found.len() > many || !found.iter().all(fits) {
+        let limit = if kind == Kind::Provider { MAX_RECORDS } else { 1 };
+        if found.len() > limit || !found.iter().all(matches) {
             return Err(InvalidResponse);
         }
         let is_empty = found.is_empty();
@@ -193,14 +166,14 @@ impl<A: Address> FindValueTask<A> {
             }
         }
         let Some(from) = from else { return Ok(()) };
-        let place = self.reading.iter().position(|(holder, _)| *holder == from.id);
-        let page = place.map(|place| self.reading.swap_remove(place).1);
+        let index = self.reading.iter().position(|(holder, _)| *holder == from.id);
+        let page = index.map(|index| self.reading.swap_remove(index).1);
         let number = page.map_or(0, |page| page.number) + 1;
         // A page may be empty because all of its records have expired.
         if let Some(next) = next
             && (is_empty || last.is_some())
-            && self.leads_on(page, last, next)
-            && self.ask.kind == Kind::Provider
+            && self.has_next_page(page, last, next)
+            && kind == Kind::Provider
             && number <= MAX_PAGES
         {
             self.pages.push((from.clone(), Page { after: next, number }));
@@ -210,21 +183,23 @@ impl<A: Address> FindValueTask<A> {
 
     /// Whether another page follows. The pages of a holder end where the first one began, and each must make progress,
     /// or they would never end.
-    fn leads_on(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
+    fn has_next_page(&self, page: Option<Page>, last: Option<NodeId>, next: NodeId) -> bool {
         let after = page.map(|page| page.after);
         let asked = FindValue {
-            after: after.or(self.ask.after),
-            ..self.ask
+            after: after.or(self.request.after),
+            ..self.request
         };
         let is_behind_last = last.is_none_or(|last| asked.page_position(next) >= asked.page_position(last));
-        let turn = |provider| self.ask.page_position(provider);
-        let is_further = after.is_none_or(|after| turn(next) > turn(after));
-        is_behind_last && is_further && self.ask.after != Some(next)
+        let position = |provider| self.request.page_position(provider);
+        let is_further = after.is_none_or(|after| position(next) > position(after));
+        is_behind_last && is_further && self.request.after != Some(next)
     }
 
     fn add_holder(&mut self, holder: Holder<A>) {
-        let id = |holder: &Holder<A>| holder.contact.as_ref().map(|contact| contact.id);
-        let known = self.holders.iter().any(|held| id(held) == id(&holder));
+        let known = self
+            .holders
+            .iter()
+            .any(|other| peer_id(other) == peer_id(&holder));
         if !known && self.holders.len() < MAX_HOLDERS {
             self.holders.push(holder);
         }
@@ -232,18 +207,18 @@ impl<A: Address> FindValueTask<A> {
 
     fn add_record(&mut self, record: Record) {
         let slot = record.slot();
-        let room = self.records.len() < MAX_GATHERED + PROVIDER_SOURCES * MAX_RECORDS;
+        let has_capacity = self.records.len() < MAX_PROVIDERS + PROVIDER_SOURCES * MAX_RECORDS;
         match self.records.iter_mut().find(|held| held.slot() == slot) {
-            Some(held) if precedence(record.as_raw(), held.as_raw()) == Ordering::Greater => *held = record,
+            Some(held) if precedence(record.as_raw(), held.as_raw()).is_gt() => *held = record,
             Some(_) => {}
-            None if room => self.records.push(record),
+            None if has_capacity => self.records.push(record),
             None => {}
         }
     }
 
     /// The newest version, and the holders that answered with an older one.
     pub(crate) fn repair(&self) -> Option<(Record, Vec<Contact<A>>)> {
-        if !matches!(self.read, Read::Quorum(_)) || self.ask.kind != Kind::Mutable {
+        if !matches!(self.read, Read::Quorum(_)) || self.request.kind != Kind::Mutable {
             return None;
         }
         let newest = self.newest()?;
@@ -257,6 +232,16 @@ impl<A: Address> FindValueTask<A> {
     pub(crate) fn newest(&self) -> Option<&Record> {
         self.records.first()
     }
+
+    /// The peer that reported the latest replica.
+    pub(super) fn last_holder(&self) -> Option<NodeId> {
+        peer_id(self.holders.last()?)
+    }
+}
+
+/// The id of a holder; `None` for this node.
+fn peer_id<A>(holder: &Holder<A>) -> Option<NodeId> {
+    holder.contact.as_ref().map(|contact| contact.id)
 }
 
 impl<A: Address> QueryTask<A> for FindValueTask<A> {
@@ -265,12 +250,12 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             return QueryAction::Finish;
         };
         match self.local {
-            Local::Unasked => {
-                self.local = Local::Asked;
-                return QueryAction::Get(self.ask);
+            LocalOp::NotStarted => {
+                self.local = LocalOp::Pending;
+                return QueryAction::Store(StoreOp::Get { query: self.request });
             }
-            Local::Asked => return QueryAction::Wait,
-            Local::Answered => {}
+            LocalOp::Pending => return QueryAction::Wait,
+            LocalOp::Done => {}
         }
         if self.has_enough_holders(lookup) {
             return QueryAction::Finish;
@@ -279,46 +264,33 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
             && let Some((holder, page)) = self.pages.pop()
         {
             self.reading.push((holder.id, page));
-            return QueryAction::Ask(
-                holder,
-                Request::FindValue(FindValue {
-                    after: Some(page.after),
-                    ..self.ask
-                }),
-            );
+            let mut request = self.request;
+            request.after = Some(page.after);
+            return QueryAction::Ask(holder, Request::FindValue(request));
         }
         match lookup.next() {
-            Step::Ask(contact) if self.region.is_wide() => QueryAction::find_node(contact, lookup),
-            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.ask)),
+            Step::Ask(contact) if self.region.is_probing() => QueryAction::find_node(contact, lookup),
+            Step::Ask(contact) => QueryAction::Ask(contact, Request::FindValue(self.request)),
             // No other peer is left to ask, so that late answers are worth waiting for.
             Step::Done if self.wants_late_answers() && self.is_answer_overdue(lookup) => QueryAction::Wait,
-            Step::Done if self.region.is_wide() => self.ask_part(lookup, idle),
+            Step::Done if self.region.is_probing() => self.ask_part(lookup, idle),
             Step::Done if idle && self.read != Read::Census && self.region.has_clustered_results(lookup) => {
                 self.asked.extend(lookup.results().map(|contact| contact.id));
-                self.look_further()
+                QueryAction::probe_next_part(&mut self.region)
             }
-            Step::Done if idle => QueryAction::Finish,
-            Step::Wait | Step::Done => QueryAction::Wait,
+            Step::Done => QueryAction::finish_if(idle),
+            Step::Wait => QueryAction::Wait,
         }
     }
 
-    fn on_response(
-        &mut self,
-        from: &Contact<A>,
-        response: Response<A>,
-        _: Duration,
-    ) -> Result<Learned<A>, InvalidResponse> {
+    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
         match response {
             Response::Values { found, next, closer } => {
                 self.on_values(Some(from), found, next)?;
                 Ok(closer.into())
             }
-            // In a part of the region contacts are asked for, and then the value.
-            Response::Nodes {
-                closer,
-                peer_record: None,
-            } => Ok(closer.into()),
-            _ => Err(InvalidResponse),
+            // The lookup of a part of the region sends FIND_NODE.
+            other => Hints::from_nodes(other),
         }
     }
 
@@ -334,23 +306,15 @@ impl<A: Address> QueryTask<A> for FindValueTask<A> {
     }
 
     fn on_store_reply(&mut self, reply: StoreReply) {
-        self.local = Local::Answered;
+        self.local = LocalOp::Done;
         if let StoreReply::Found { found, .. } = reply {
-            // Records that do not fit would be a bug of the driver, and are ignored.
+            // Records that do not match would be a bug of the driver, and are ignored.
             let _ = self.on_values(None, found, None);
         }
     }
 
-    fn last_holder(&self) -> Option<NodeId> {
-        self.holders.last()?.contact.as_ref().map(|contact| contact.id)
-    }
-
-    fn region(&self) -> Option<&Region> {
-        Some(&self.region)
-    }
-
     fn event(&self, lookup: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
-        let is_withdrawn = |record: &Record| self.ask.kind == Kind::Provider && record.is_tombstone();
+        let is_withdrawn = |record: &Record| self.request.kind == Kind::Provider && record.is_tombstone();
         let has_answer =
             !self.holders.is_empty() || lookup.is_some_and(|lookup| lookup.results().next().is_some());
         let records = self.records.iter().filter(|record| !is_withdrawn(record));

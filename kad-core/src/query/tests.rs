@@ -7,13 +7,15 @@ use alloc::vec::Vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::density::Region;
 use crate::lookup::{LookupConfig, Seed};
+use crate::replication::PlacementPolicy;
 use crate::rng::Rng;
 use crate::{
     Distance, Found, Key, Kind, NetworkId, NetworkSize, Parameters, Read, Record, Rules, UnixTime, Verdict,
     Want,
 };
-use crate::{Outcome, outcome};
+use crate::{FindValue, Outcome, Request, StoreOp, outcome};
 
 const K: usize = 20;
 const NODES: u64 = 1_000;
@@ -31,7 +33,7 @@ struct World {
 
 /// What a query did.
 #[derive(Default)]
-struct Deeds {
+struct Activity {
     stores: Vec<NodeId>,
     requests: usize,
     parts: usize,
@@ -48,7 +50,11 @@ impl World {
         let honest: Vec<_> = (1..NODES)
             .map(|_| NodeId::from_limbs([(); 4].map(|()| rng.next_u64())))
             .collect();
-        let nearest = honest.iter().map(|id| id.distance(key)).min().expect("somebody");
+        let nearest = honest
+            .iter()
+            .map(|id| id.distance(key))
+            .min()
+            .expect("there are honest nodes");
         // Nearer than every honest node, those that are made up nearest of all.
         let mut ground = |count: usize, bits: u32| -> Vec<NodeId> {
             let bucket = nearest.leading_zeros() + bits;
@@ -73,20 +79,20 @@ impl World {
     }
 
     fn network_size() -> NetworkSize {
-        let mut network_size = NetworkSize::guess(1, Distance::from_limbs([u64::MAX; 4]));
+        let mut network_size = NetworkSize::from_neighbours(1, Distance::from_limbs([u64::MAX; 4]));
         (network_size.nodes, network_size.low, network_size.high) = (NODES, NODES * 9 / 10, NODES * 11 / 10);
         network_size
     }
 
     /// The contacts that a node returns as nearest to a point.
-    fn told_by(&self, teller: NodeId, target: Key) -> Vec<Contact<u32>> {
+    fn answered_by(&self, peer: NodeId, target: Key) -> Vec<Contact<u32>> {
         let mut known = self.sybils.clone();
-        known.extend(if self.sybils.contains(&teller) {
+        known.extend(if self.sybils.contains(&peer) {
             &self.made_up
         } else {
             &self.honest
         });
-        known.retain(|&id| id != teller);
+        known.retain(|&id| id != peer);
         known.sort_unstable_by_key(|id| id.distance(target));
         known.truncate(K);
         known.into_iter().map(|id| Contact::new(id, 0)).collect()
@@ -103,56 +109,41 @@ impl World {
         Lookup::new(LOCAL, target, config, seeds)
     }
 
-    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Deeds, Result<T, QueryError>) {
-        let mut query = Query {
-            id: Some(QueryId(1)),
-            released: false,
-            started: Instant::ZERO,
-            progress: Instant::ZERO,
-            pace: Pace::default(),
-            effort: QueryStats::default(),
-            requests: Vec::new(),
-            lookup: Some(self.lookup(self.key())),
-            task,
-        };
-        let (mut deeds, mut under_way) = (Deeds::default(), VecDeque::new());
+    fn run<T: Outcome<u32>>(&mut self, task: Task<u32>) -> (Activity, Result<T, QueryError>) {
+        let lookup = self.lookup(self.key());
+        let mut query = Query::new(Some(QueryId(1)), task, Some(lookup), Instant::ZERO);
+        let (mut activity, mut in_flight) = (Activity::default(), VecDeque::new());
         loop {
             match query.next() {
                 QueryAction::Ask(contact, request) => {
-                    deeds.requests += 1;
-                    let handle = Handle::from_u64(deeds.requests as u64);
+                    activity.requests += 1;
+                    let handle = Handle::from_u64(activity.requests as u64);
                     query.requests.push(handle);
-                    under_way.push_back((handle, contact, request));
+                    in_flight.push_back((handle, contact, request));
                 }
-                QueryAction::Get(_) => query.on_store_reply(StoreReply::Found {
+                QueryAction::Store(StoreOp::Get { .. }) => query.on_store_reply(StoreReply::Found {
                     found: Vec::new(),
                     next: None,
                 }),
-                QueryAction::ProbeRegion { bucket } => {
-                    deeds.parts += 1;
-                    let radius = query.region().expect("it is for a key").radius();
-                    let mut distance = self.rng.distance_in_bucket(bucket);
-                    while distance > radius {
-                        distance = self.rng.distance_in_bucket(bucket);
-                    }
-                    query.lookup = Some(self.lookup(self.key().at(distance)));
+                QueryAction::ProbeRegion(region) => {
+                    activity.parts += 1;
+                    let target = region.random_target(&mut self.rng);
+                    query.lookup = Some(self.lookup(target));
                 }
                 QueryAction::Wait => {
-                    let (handle, contact, request) = under_way.pop_front().expect("something to wait for");
+                    let (handle, contact, request) = in_flight.pop_front().expect("something to wait for");
                     query.requests.retain(|&other| other != handle);
                     if let Request::Store { .. } = request {
-                        deeds.stores.push(contact.id);
+                        activity.stores.push(contact.id);
                     }
                     match self.answer(contact.id, request) {
-                        Some(response) => query
-                            .on_response(&contact, response, Duration::ZERO, |_| true)
-                            .expect("it fits"),
+                        Some(response) => query.on_response(&contact, response, |_| true).expect("it fits"),
                         None => query.on_failure(contact.id),
                     }
                 }
                 QueryAction::Finish => {
                     let finished = query.event(K, Instant::ZERO).and_then(Event::finished);
-                    return (deeds, finished.expect("the outcome of this task").result);
+                    return (activity, finished.expect("the outcome of this task").result);
                 }
                 QueryAction::PutOthers { .. }
                 | QueryAction::PutOwn { .. }
@@ -160,7 +151,7 @@ impl World {
                 | QueryAction::AnnounceJoined
                 | QueryAction::NextBucket
                 | QueryAction::FindRegion(_) => {
-                    unreachable!("neither joins nor keeps nor compares nor stores many")
+                    unreachable!("only reads and writes of one record are tested")
                 }
             }
         }
@@ -176,7 +167,7 @@ impl World {
                 unreachable!("no query here pings or compares")
             }
             Request::FindNode { target, .. } => Response::Nodes {
-                closer: self.told_by(id, target),
+                closer: self.answered_by(id, target),
                 peer_record: None,
             },
             Request::FindValue(_) => Response::Values {
@@ -185,7 +176,7 @@ impl World {
                     false => Vec::new(),
                 },
                 next: None,
-                closer: self.told_by(id, key),
+                closer: self.answered_by(id, key),
             },
             Request::Store { .. } => {
                 if !self.sybils.contains(&id) {
@@ -193,28 +184,27 @@ impl World {
                 }
                 Response::Stored {
                     verdicts: vec![Verdict::Stored],
-                    closer: self.told_by(id, key),
+                    closer: self.answered_by(id, key),
                 }
             }
         })
     }
 
-    fn put(&mut self, network_size: Option<NetworkSize>) -> Deeds {
-        let region = Region::new(self.key(), K, network_size);
+    fn put(&mut self, network_size: Option<NetworkSize>) -> Activity {
         let role = StoreReason::Publish { pin: false };
         let policy = PlacementPolicy {
             k: K,
             me: None,
             network_size,
             bytes_in_flight: usize::MAX,
-            offered_from: usize::MAX,
-            enough: K,
+            offer_threshold: usize::MAX,
+            quorum: K,
         };
-        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX, region);
+        let task = StoreTask::new(self.record.clone(), None, role, &policy, usize::MAX);
         self.run::<outcome::Stored<_>>(Task::Store(task)).0
     }
 
-    fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Deeds, usize) {
+    fn get(&mut self, read: Read, network_size: Option<NetworkSize>) -> (Activity, usize) {
         let ask = FindValue {
             key: self.key(),
             kind: Kind::Immutable,
@@ -225,8 +215,8 @@ impl World {
         let region = Region::new(self.key(), K, network_size);
         let task = FindValueTask::new(ask, read, region);
         match self.run(Task::FindValue(task)) {
-            (deeds, Ok(outcome::Found { records, .. })) => (deeds, records.len()),
-            (deeds, _) => (deeds, 0),
+            (activity, Ok(outcome::Found { records, .. })) => (activity, records.len()),
+            (activity, _) => (activity, 0),
         }
     }
 
@@ -283,6 +273,6 @@ proptest! {
         prop_assert_eq!((found, read.parts), (0, 4));
         prop_assert!(read.requests <= 16 * K, "{} requests", read.requests);
         let (census, _) = world.get(Read::Census, Some(World::network_size()));
-        prop_assert_eq!(census.parts, 0, "a census asks the nearest and nobody else");
+        prop_assert_eq!(census.parts, 0, "a census asks the nearest and no others");
     }
 }

@@ -1,0 +1,174 @@
+//! Periodic work for the routing table: refreshing buckets and pinging idle contacts. Also the switch of modes.
+
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use super::lookups::MAINTENANCE_PARALLELISM;
+use crate::lookup::Lookup;
+use crate::maintenance::{PINGS_PER_ROUND, first_sparse_bucket};
+use crate::query::{FindNode, Task};
+use crate::table::Entry;
+use crate::timers::Timer;
+use crate::{Address, Contact, Duration, NodeId};
+
+/// A node of a small network pings contacts that were idle for this time when a client asks for contacts.
+const SMALL_NETWORK_IDLE_TIME: Duration = Duration::from_secs(60);
+
+impl<A: Address> Kademlia<A> {
+    pub(super) fn set_maintenance_timer(&mut self) {
+        let next = self.maintenance.next().min(self.replication.next());
+        self.timers.set(Timer::Maintenance, next);
+    }
+
+    pub(super) fn on_maintenance_timer(&mut self) {
+        let now = self.now.monotonic;
+        if self.replication.poll_expiry(&self.config, &mut self.rng, now) {
+            self.fail_lost_operations();
+            self.expire();
+            // Not with every PONG: most of the first few may be wrong.
+            self.check_clock();
+        }
+        if self.replication.poll_scan(&self.config, &mut self.rng, now) {
+            self.continue_scan(true);
+        }
+        if self.replication.poll_repair(&self.config, &mut self.rng, now) {
+            self.repair();
+        }
+        if self
+            .maintenance
+            .poll_refresh(&self.config, &mut self.rng, now, &self.table)
+        {
+            if self.samples.needs_sample(now, self.config.refresh) {
+                // Lookups of the far half are always samples. In a busy node no bucket is due for a refresh.
+                self.maintenance.stale_buckets.insert(0);
+            }
+            self.retry_pings(PINGS_PER_ROUND);
+            self.refresh_next();
+        }
+        if self.maintenance.pings.next() <= now {
+            self.ping_idle();
+        }
+        self.set_maintenance_timer();
+    }
+
+    pub(super) fn set_mode(&mut self, client_mode: bool) {
+        let was_holder = self.holder_id().is_some();
+        let was_client = core::mem::replace(&mut self.client_mode, client_mode);
+        if was_client == client_mode || self.table.is_empty() {
+            return;
+        }
+        if !client_mode {
+            // A lookup of this node's id announces it to its neighbourhood. Another one follows some seconds later,
+            // because a request that was sent in client mode may arrive last.
+            let lookup = self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new());
+            self.start_refresh(lookup);
+            let now = self.now.monotonic;
+            self.maintenance.restart(&self.config, &mut self.rng, now);
+            self.replication.repair_soon(&self.config, &mut self.rng, now);
+            self.set_maintenance_timer();
+        } else if was_holder && !self.is_handing_off() {
+            // The requests notify the new holders that this node is a client now.
+            let task = self.planner().handoff();
+            self.start(None, Task::AntiEntropy(task), None);
+        }
+    }
+
+    /// Refreshes the next stale bucket by a lookup of a random key. A lookup of this node's id refreshes all sparse
+    /// buckets at once, unless that is the whole table: then a random key does so as well, and is a sample of the
+    /// network size.
+    fn refresh_next(&mut self) {
+        if !self.maintenance.is_refreshing
+            && let Some(sparse) = first_sparse_bucket(&self.table, self.config.k)
+            && let Some(bucket) = self.maintenance.stale_buckets.pop_first()
+        {
+            self.stats.refreshes += 1;
+            let lookup = match sparse > 0 && bucket >= sparse {
+                true => self.own_lookup(MAINTENANCE_PARALLELISM, Vec::new()),
+                false => self.bucket_lookup(bucket),
+            };
+            self.start_refresh(lookup);
+        }
+    }
+
+    fn start_refresh(&mut self, lookup: Lookup<A>) {
+        self.maintenance.is_refreshing = true;
+        self.start(None, Task::FindNode(FindNode::default()), Some(lookup));
+    }
+
+    /// A refresh has ended; `lookup` is `None` if it timed out.
+    pub(super) fn on_refreshed(&mut self, lookup: Option<&Lookup<A>>) {
+        if let Some(lookup) = lookup {
+            self.take_sample(lookup);
+        }
+        self.maintenance.is_refreshing = false;
+        self.refresh_next();
+    }
+
+    /// Pings contacts that would otherwise be idle for a refresh interval. Lookups find most dead contacts, this finds
+    /// the others.
+    fn ping_idle(&mut self) {
+        // A contact that is being probed answers or leaves the table soon.
+        let probed = self.requests.probed().filter(|contact| self.is_in_table(contact));
+        let probed: Vec<NodeId> = probed.map(|contact| contact.id).collect();
+        let pings = &mut self.maintenance.pings;
+        let since = pings.pinged_before();
+        let is_candidate =
+            |entry: &Entry<'_, A>| entry.last_seen >= since && !probed.contains(&entry.contact.id);
+        let candidates = || self.table.contacts().filter(is_candidate);
+        let mut last_seen: Vec<_> = candidates().map(|entry| entry.last_seen).collect();
+        last_seen.sort_unstable();
+        let (now, contacts) = (self.now.monotonic, self.table.len());
+        let count = pings.plan(self.config.refresh, now, contacts, &last_seen);
+        if let Some(&last) = last_seen[..count].last() {
+            // Some contacts with the same last response may have to wait.
+            let older = candidates().filter(|entry| entry.last_seen < last);
+            let equal = candidates().filter(|entry| entry.last_seen == last);
+            self.probe_all(contacts_of(older.chain(equal).take(count)));
+        }
+    }
+
+    /// Pings stale contacts again, longest idle first. Their last PING neither succeeded nor failed: this node could
+    /// not send it, or they refused it.
+    pub(super) fn retry_pings(&mut self, count: usize) {
+        let stale_before = self.stale_before();
+        let is_stale =
+            |entry: &Entry<'_, A>| entry.last_seen < stale_before && !self.requests.is_probed(entry.contact);
+        let mut stale: Vec<_> = self.table.contacts().filter(is_stale).collect();
+        stale.sort_unstable_by_key(|entry| entry.last_seen);
+        self.probe_all(contacts_of(stale.into_iter().take(count)));
+    }
+
+    /// Pings idle contacts when a client asks a node with at most k of them. Every response names all of them, so a
+    /// dead one would delay each client until the refresh interval is over.
+    pub(super) fn verify_small_table(&mut self) {
+        if self.table.len() <= self.config.k && !self.client_mode {
+            let is_idle = |entry: &Entry<'_, A>| {
+                entry.failures == 0 && self.now.monotonic.since(entry.last_seen) >= SMALL_NETWORK_IDLE_TIME
+            };
+            self.probe_all(contacts_of(self.table.contacts().filter(is_idle)));
+        }
+    }
+
+    /// Notifies the application if the wall clock is wrong, or right again. Pings contacts to learn their clocks if too
+    /// few are known.
+    fn check_clock(&mut self) {
+        let count = self.clocks.take_pings();
+        let is_unread =
+            |entry: &Entry<'_, A>| entry.failures == 0 && !self.clocks.has_reading(entry.contact.id);
+        self.probe_all(contacts_of(self.table.contacts().filter(is_unread).take(count)));
+        let offset = self.clocks.offset(self.now, self.table.len());
+        if let Some(event) = self.clocks.check(offset) {
+            self.emit(event);
+        }
+    }
+
+    fn probe_all(&mut self, contacts: Vec<Contact<A>>) {
+        for contact in contacts {
+            self.probe(contact);
+        }
+    }
+}
+
+fn contacts_of<'a, A: Address + 'a>(entries: impl Iterator<Item = Entry<'a, A>>) -> Vec<Contact<A>> {
+    entries.map(|entry| entry.contact.clone()).collect()
+}

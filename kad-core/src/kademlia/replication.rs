@@ -1,0 +1,293 @@
+//! Starts the queries that keep records at their holders. `src/replication.rs` has the overview.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use super::Kademlia;
+use super::lookups::MAINTENANCE_PARALLELISM;
+use super::store::Purpose;
+use crate::density::Region;
+use crate::lookup::Lookup;
+use crate::query::{FindValueTask, Query, StoreReason, StoreTask, Task};
+use crate::replication::{
+    AntiEntropy, Direction, MAX_REPUBLISH_BYTES, PlacementPolicy, Planner, Publish,
+    REPUBLISH_OFFER_THRESHOLD, RETRY_DELAY, Republish,
+};
+use crate::task::{NextRepublish, record_query};
+use crate::{
+    Address, Due, DueRecord, Duration, Event, Key, Kind, MAX_RECORDS, MAX_REPUBLISHED_REGIONS, Prefix, Read,
+    Record, StoreEntry, StoreOp, UnixTime,
+};
+
+/// Expired records removed at once; if there are more, the next batch follows at once.
+const EXPIRE_BATCH: usize = 256;
+
+/// Due records read at once.
+const DUE_BATCH: usize = MAX_RECORDS;
+
+/// Bits that the target of the lookup of a region shares with the key, beyond those of the region: enough for a network
+/// that is sixteen times as large as estimated.
+const EXTRA_PREFIX_BITS: u8 = 4;
+
+/// Records of a region are republished early if they are due within a quarter of the interval, or of the remaining
+/// lifetime of the record that is due. So records that were published one by one come together.
+const EARLY_DIVISOR: u32 = 4;
+
+/// A repair of this age is replaced by the next one, which chooses other peers and fetches the rest. Peers that send
+/// one useless record every few seconds could otherwise keep it running for seven hours.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl<A: Address> Kademlia<A> {
+    /// Removes records that have expired by this node's clock and by those of the contacts, once these are reliable.
+    pub(super) fn expire(&mut self) {
+        if let Some(now) = self.clocks.earliest(self.now, self.table.len()) {
+            let limit = EXPIRE_BATCH;
+            self.ask_store(Purpose::Expire, StoreOp::Expire { now, limit });
+        }
+    }
+
+    /// Reads further due records, if there may be any and this node can republish them. Without progress, records that
+    /// are still due wait for the next scan, or they would be sent again at once.
+    pub(super) fn continue_scan(&mut self, has_progress: bool) {
+        self.replication.more_due &= has_progress;
+        if !self.replication.more_due
+            || self.replication.is_scanning
+            || self.table.is_empty()
+            || self.republish_capacity() == 0
+        {
+            return;
+        }
+        self.replication.is_scanning = true;
+        let due = Due {
+            within: Prefix::ALL,
+            after: None,
+            own: false,
+            by: self.now.unix,
+            or_from: self.config.latest_due(self.now.unix),
+            limit: DUE_BATCH,
+        };
+        self.ask_store(Purpose::Scan, StoreOp::Due(due));
+    }
+
+    pub(super) fn on_scanned(&mut self, due: Vec<DueRecord>) {
+        self.replication.is_scanning = false;
+        self.replication.more_due = due.len() >= MAX_REPUBLISHED_REGIONS;
+        let mut others = Vec::new();
+        for DueRecord { record, own, .. } in due {
+            match own {
+                true => self.republish(record),
+                false => others.push(record),
+            }
+        }
+        self.check_stray_records(others);
+    }
+
+    /// How many more queries may republish records of this node at the same time.
+    fn republish_capacity(&self) -> usize {
+        let running = self.queries.values().filter(|query| query.is_republishing());
+        MAX_REPUBLISHED_REGIONS.saturating_sub(running.count())
+    }
+
+    /// Republishes the region of a due record, unless that is under way. The last of the [`MAX_REPUBLISHED_REGIONS`]
+    /// queries is reserved for records that expire soon.
+    fn republish(&mut self, record: Record) {
+        let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
+        let tasks = || self.queries.values().map(|query| &query.task);
+        let is_under_way = tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)));
+        if capacity == 0 || is_under_way {
+            return;
+        }
+        if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
+            if record.expiry() <= now + 2 * RETRY_DELAY {
+                self.republish_alone(record);
+            }
+            return;
+        }
+        let (region, target) = self.region_and_target(key);
+        let lifetime = Duration::from_secs(record.expiry().secs_since(now));
+        let due = Due {
+            within: region,
+            after: None,
+            own: true,
+            by: now + self.config.republish.min(lifetime) / EARLY_DIVISOR,
+            or_from: self.config.latest_due(now),
+            limit: MAX_RECORDS,
+        };
+        let policy = self.policy(MAX_REPUBLISH_BYTES, REPUBLISH_OFFER_THRESHOLD);
+        let task = Publish::due(due, now, policy);
+        let lookup = self.maintenance_lookup(target, self.config.k.saturating_mul(2));
+        self.start(None, Task::Publish(task), Some(lookup));
+    }
+
+    /// Republishes a record with a lookup of its own.
+    fn republish_alone(&mut self, record: Record) {
+        let replicas = record.replicas().of(self.config.k);
+        let lookup = self.lookup(record.key(), replicas, MAINTENANCE_PARALLELISM);
+        let policy = self.policy(usize::MAX, REPUBLISH_OFFER_THRESHOLD);
+        let task = StoreTask::new(record, None, StoreReason::Republish, &policy, usize::MAX);
+        self.stats.replications += 1;
+        self.start(None, Task::Store(task), Some(lookup));
+    }
+
+    pub(super) fn on_republished(&mut self, done: &Republish) {
+        self.stats.sweeps += 1;
+        self.stats.records_swept += done.records;
+        self.stats.late_by = done.late_by;
+        for record in &done.expiring {
+            self.emit(Event::RepublishDue(record.clone()));
+        }
+        // Records beyond the capacity are due again soon.
+        for &key in done.outdated.iter().take(self.republish_capacity()) {
+            self.refetch(key);
+        }
+        for record in done.unplaced.iter().take(self.republish_capacity()) {
+            self.republish_alone(record.clone());
+        }
+        if done.has_store_failed {
+            self.replication.postpone_scan(self.now.monotonic);
+        }
+        self.continue_scan(done.records > 0 || !done.unplaced.is_empty());
+    }
+
+    /// Reads an own record of which another node has published a newer version, to pin that one instead. Otherwise the
+    /// old version would return once the newer one has expired.
+    fn refetch(&mut self, key: Key) {
+        let read = Read::Quorum(self.config.read_quorum());
+        let region = Region::new(key, self.config.k, self.density().for_sybil_defence());
+        let task = FindValueTask::new(record_query(key, Kind::Mutable), read, region);
+        let lookup = self.maintenance_lookup(key, self.config.k);
+        self.start(None, Task::FindValue(task), Some(lookup));
+    }
+
+    /// Replaces an own record by its newest version, which stays pinned. The store treats it as a record of others,
+    /// because the application may reject these.
+    pub(super) fn on_refetched(&mut self, newest: Option<&Record>) {
+        if let Some(newest) = newest {
+            let entries = vec![StoreEntry::from(newest.clone())];
+            let due = self.schedule_republish(NextRepublish::Normal, &entries);
+            self.put_others(Purpose::Reschedule, entries, due, None);
+        }
+        self.continue_scan(true);
+    }
+
+    /// Returns when own records are due next, and makes sure that a scan finds them in time.
+    pub(super) fn schedule_republish(&mut self, when: NextRepublish, entries: &[StoreEntry]) -> UnixTime {
+        let (config, rng) = (&self.config, &mut self.rng);
+        let due = self
+            .replication
+            .schedule_republish(config, rng, self.now, when, entries);
+        self.set_maintenance_timer();
+        due
+    }
+
+    /// The region of a key, and a lookup of its nodes for a write of the application.
+    pub(super) fn bulk_lookup(&mut self, key: Key) -> (Prefix, Lookup<A>) {
+        let (region, target) = self.region_and_target(key);
+        (region, self.write_lookup(target, self.config.k.saturating_mul(2)))
+    }
+
+    /// The region of a key, and a random target in it that an attacker cannot predict. The target is near the key: if
+    /// the region has more nodes than expected, its lookup finds those around the key.
+    fn region_and_target(&mut self, key: Key) -> (Prefix, Key) {
+        let region = self.region_of(key);
+        let near = Prefix::new(key.to_limbs()[0], region.len().saturating_add(EXTRA_PREFIX_BITS));
+        (region, self.rng.key_in(near))
+    }
+
+    pub(super) fn policy(&self, bytes_in_flight: usize, offer_threshold: usize) -> PlacementPolicy {
+        PlacementPolicy {
+            k: self.config.k,
+            me: self.holder_id(),
+            network_size: self.density().for_sybil_defence(),
+            bytes_in_flight,
+            offer_threshold,
+            quorum: self.config.write_quorum(),
+        }
+    }
+
+    /// Sends the newest version that a read has found to the holders of older ones. It is skipped if too many queries
+    /// are running, so that fast reads do not accumulate repairs at slow holders; the next read makes up for it.
+    pub(super) fn read_repair(&mut self, read: &FindValueTask<A>) {
+        if self.queries.len() < self.config.max_queries.saturating_mul(2)
+            && let Some((record, stale)) = read.repair()
+        {
+            let task = StoreTask::at(record, stale, &self.policy(usize::MAX, usize::MAX));
+            self.start(None, Task::Store(task), None);
+        }
+    }
+
+    /// Starts to fetch the records that this node should hold, unless that is under way.
+    pub(super) fn repair(&mut self) {
+        if let Some(running) = self.queries.find(|query| query.compares(Direction::Pull)) {
+            if self.now.monotonic < self.queries[running].started + REPAIR_TIMEOUT {
+                return;
+            }
+            self.finish(running);
+        }
+        if self.holder_id().is_some() && !self.table.is_empty() {
+            self.stats.repairs += 1;
+            let thorough = !self.replication.has_repaired;
+            let task = self.planner().repair(thorough);
+            self.start(None, Task::AntiEntropy(task), None);
+        }
+    }
+
+    /// Reschedules due records of others. Those for which this node is not responsible are offered to a node that is.
+    fn check_stray_records(&mut self, records: Vec<Record>) {
+        // A client is responsible for no records.
+        let segments = match self.client_mode {
+            true => Vec::new(),
+            false => self.planner().responsibilities(),
+        };
+        let is_responsible = |record: &Record| segments.iter().any(|segment| segment.contains(record));
+        let (held, mut strays): (Vec<_>, Vec<_>) = records.into_iter().partition(is_responsible);
+        if !strays.is_empty() && self.is_handing_off() {
+            // They stay due until the next scan.
+            self.replication.more_due = false;
+            strays.clear();
+        }
+        if let Some(task) = self.planner().push_strays(&strays) {
+            self.start(None, Task::AntiEntropy(task), None);
+        }
+        self.reschedule(held, self.config.stray_check());
+        self.reschedule(strays, self.config.stray_recheck());
+    }
+
+    fn reschedule(&mut self, records: Vec<Record>, interval: Duration) {
+        if !records.is_empty() {
+            let entries = records.into_iter().map(StoreEntry::from).collect();
+            let due = self.now.unix + self.rng.shortened(interval);
+            self.put_others(Purpose::Reschedule, entries, due, None);
+        }
+    }
+
+    /// The due time of a record of others that is stored now.
+    pub(super) fn next_stray_check(&mut self) -> UnixTime {
+        self.now.unix + self.rng.shortened(self.config.stray_check())
+    }
+
+    /// Whether this node is sending records to their new holders of its own accord.
+    pub(super) fn is_handing_off(&self) -> bool {
+        let is_handoff = |query: &Query<A>| query.id.is_none() && query.compares(Direction::Push);
+        self.queries.values().any(is_handoff)
+    }
+
+    pub(super) const fn on_records_compared(&mut self, task: &AntiEntropy<A>) {
+        match task.direction() {
+            Direction::Pull => {
+                self.replication.has_repaired |= task.is_useful();
+                self.stats.records_pulled += task.transferred();
+            }
+            Direction::Push => self.stats.records_pushed += task.transferred(),
+        }
+    }
+
+    pub(super) fn planner(&mut self) -> Planner<'_, A> {
+        Planner {
+            table: &self.table,
+            scratch: &mut self.scratch,
+            rng: &mut self.rng,
+            k: self.config.k,
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Comparisons with peers and stores that refuse records or send none.
+
+use alloc::vec;
+
+use super::*;
+use crate::{NetworkId, Parameters, Prefix, Rules, UnixTime};
+
+const LEFT: Contact<u32> = Contact::new(NodeId::from_limbs([1, 0, 0, 0]), 1);
+const NEXT: Contact<u32> = Contact::new(NodeId::from_limbs([2, 0, 0, 0]), 2);
+
+/// The responses of peers.
+impl AntiEntropy<u32> {
+    fn respond(&mut self, from: NodeId, response: Response<u32>) {
+        self.on_response(&Contact::new(from, 0), response)
+            .expect("a valid response");
+    }
+
+    fn on_compared(&mut self, from: NodeId, differences: Vec<Difference>) {
+        self.respond(from, Response::Compared { differences });
+    }
+
+    fn on_fetched(&mut self, from: NodeId, records: Vec<Record>) {
+        self.respond(from, Response::Fetched { records });
+    }
+
+    fn on_verdicts(&mut self, from: NodeId, verdicts: &[Verdict]) {
+        let (verdicts, closer) = (verdicts.to_vec(), Vec::new());
+        self.respond(from, Response::Stored { verdicts, closer });
+    }
+}
+
+/// The given number of records, in the order of their keys.
+fn records(count: u64) -> Vec<Record> {
+    let parameters = Parameters::default();
+    let rules = Rules::new(NetworkId::new("test", &parameters), &parameters);
+    let (now, end) = (UnixTime::from_secs(100), UnixTime::from_secs(200));
+    let record = |n: u64| Record::immutable(&n.to_be_bytes(), end, &rules, now).expect("a small value");
+    let mut records: Vec<_> = (0..count).map(record).collect();
+    records.sort_unstable_by_key(Record::key);
+    records
+}
+
+fn marks(records: &[Record]) -> Vec<u128> {
+    let mut marks: Vec<_> = records.iter().map(|record| record.as_raw().mark()).collect();
+    marks.sort_unstable();
+    marks
+}
+
+fn sum(records: &[Record]) -> Fingerprint {
+    Fingerprint::of(
+        records
+            .iter()
+            .map(|record| (record.key().to_limbs()[0], record.as_raw().mark())),
+    )
+}
+
+/// Fetches from two peers in turn that both hold `all`. The local store is empty and takes its verdicts from `judge`.
+/// Returns the number of records requested from each peer.
+fn pulled(all: &[Record], judge: impl Fn(usize) -> Verdict) -> [usize; 2] {
+    let sessions = [LEFT, NEXT].map(|peer| (peer, vec![Prefix::ALL.into()]));
+    let mut task = AntiEntropy::new(Direction::Pull, vec![sessions.to_vec()], true);
+    let (mut fetched, mut put) = ([0, 0], 0);
+    loop {
+        match task.next(None, true) {
+            QueryAction::Store(StoreOp::Summarize { .. }) => {
+                task.on_store_reply(StoreReply::Summaries(vec![Fingerprint::default()]));
+            }
+            QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                task.on_store_reply(StoreReply::Missing(marks));
+            }
+            QueryAction::Ask(peer, Request::Compare { .. }) => {
+                task.on_compared(peer.id, vec![Difference::Listed(marks(all))]);
+            }
+            QueryAction::Ask(peer, Request::Fetch { marks, .. }) => {
+                fetched[peer.address as usize - 1] += marks.len();
+                let given = all
+                    .iter()
+                    .filter(|record| marks.contains(&record.as_raw().mark()));
+                put = marks.len();
+                task.on_fetched(peer.id, given.cloned().collect());
+            }
+            QueryAction::PutOthers { .. } => {
+                task.on_store_reply(StoreReply::Put((0..put).map(&judge).collect()));
+            }
+            QueryAction::Finish => return fetched,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_full_store_fetches_one_page_from_each_and_no_more() {
+    let all = records(300);
+    assert_eq!(pulled(&all, |_| Verdict::Full), [MAX_RECORDS; 2]);
+    // A store that accepts most of them, or has them already, continues.
+    let mostly = |index| match index % 3 {
+        0 => Verdict::Full,
+        _ => Verdict::Stored,
+    };
+    assert_eq!(pulled(&all, mostly), [300; 2]);
+    assert_eq!(pulled(&all, |_| Verdict::Unchanged), [300; 2]);
+}
+
+/// Pushes these to a peer that judges them one by one and lists those it has stored. Returns how often each record was
+/// offered, and how many comparisons it took.
+fn pushed(all: &[Record], accepts: impl Fn(usize) -> bool) -> (Vec<usize>, usize) {
+    let sessions = vec![(LEFT, vec![Prefix::ALL.into()])];
+    let mut task = AntiEntropy::new(Direction::Push, vec![sessions], true);
+    let (mut offered, mut accepted, mut compared) = (vec![0; all.len()], Vec::new(), 0);
+    loop {
+        match task.next(None, true) {
+            QueryAction::Store(StoreOp::Summarize { segments }) => {
+                assert_eq!(segments, [Prefix::ALL.into()]);
+                task.on_store_reply(StoreReply::Summaries(vec![sum(all)]));
+            }
+            QueryAction::Ask(peer, Request::Compare { .. }) => {
+                compared += 1;
+                let mut listed_marks = marks(&accepted);
+                listed_marks.truncate(MAX_LISTED);
+                task.on_compared(peer.id, vec![Difference::Listed(listed_marks)]);
+            }
+            // Like a real store, scans a limited number of records from the start of a part and lists them page by
+            // page.
+            QueryAction::Store(StoreOp::Fetch { marks, listed, .. }) => {
+                assert!(!listed && marks.is_sorted() && marks.len() < 2 * MAX_LISTED + MAX_RECORDS);
+                let known = |record: &&Record| marks.binary_search(&record.as_raw().mark()).is_ok();
+                let seen = all.iter().take(MAX_LISTED);
+                let mut records: Vec<_> = seen.filter(|record| !known(record)).cloned().collect();
+                let more = records.len() > MAX_RECORDS;
+                records.truncate(MAX_RECORDS);
+                task.on_store_reply(StoreReply::Fetched { records, more });
+            }
+            QueryAction::Ask(peer, Request::Store { entries }) => {
+                let mut verdicts = Vec::new();
+                for entry in entries {
+                    let record = entry.record.expect("a fair record");
+                    let index = all
+                        .iter()
+                        .position(|other| *other == record)
+                        .expect("one of them");
+                    offered[index] += 1;
+                    verdicts.push(match accepts(index) {
+                        true => Verdict::Stored,
+                        false => Verdict::Full,
+                    });
+                    accepted.extend(accepts(index).then_some(record));
+                }
+                task.on_verdicts(peer.id, &verdicts);
+            }
+            QueryAction::Finish => {
+                assert_eq!(task.transferred(), accepted.len() as u64);
+                return (offered, compared);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_handoff_continues_after_a_page_of_refusals_and_offers_nothing_twice() {
+    let all = records(300);
+    for first in [0, 1, 63, 64, 65, 200, 300] {
+        let (offered, compared) = pushed(&all, |index| index >= first);
+        assert_eq!((offered, compared), (vec![1; 300], 1), "{first} are refused");
+    }
+    let (offered, _) = pushed(&all, |index| index % 2 == 0);
+    assert_eq!(offered, [1; 300]);
+}
+
+#[test]
+fn a_part_of_more_records_than_are_listed_is_compared_once_more_if_the_peer_took_some() {
+    let all = records(MAX_LISTED as u64 + 50);
+    let (offered, compared) = pushed(&all, |_| true);
+    assert_eq!(compared, 2);
+    assert!(offered[..MAX_LISTED].iter().all(|&times| times == 1));
+    assert_eq!(pushed(&all, |_| false).1, 1);
+}
+
+#[test]
+fn peers_that_send_no_records_are_replaced_by_the_next_ones_whatever_they_answer() {
+    /// An honest peer behind six that say for ever that all parts differ, a second after each request.
+    const HONEST: u32 = 7;
+    let all = records(30);
+    let round = |n: u32| {
+        let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
+        vec![(peer, vec![Prefix::ALL.into()])]
+    };
+    let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), true)
+        .or_else((4..=HONEST).map(round).collect());
+    let different = Fingerprint {
+        count: 100,
+        ..sum(&all)
+    };
+    for second in 0..30 {
+        task.drop_idle(Instant::ZERO + Duration::from_secs(second));
+        let mut asked = Vec::new();
+        loop {
+            match task.next(None, true) {
+                QueryAction::Store(StoreOp::Summarize { segments }) => {
+                    let nothing = vec![Fingerprint::default(); segments.len()];
+                    task.on_store_reply(StoreReply::Summaries(nothing));
+                }
+                QueryAction::Store(StoreOp::Missing { marks, .. }) => {
+                    task.on_store_reply(StoreReply::Missing(marks));
+                }
+                QueryAction::Ask(peer, Request::Compare { .. }) if peer.address == HONEST => {
+                    task.on_compared(peer.id, vec![Difference::Listed(marks(&all))]);
+                }
+                QueryAction::Ask(peer, Request::Fetch { .. }) => task.on_fetched(peer.id, all.clone()),
+                QueryAction::PutOthers { entries, .. } => {
+                    task.on_store_reply(StoreReply::Put(vec![Verdict::Stored; entries.len()]));
+                }
+                QueryAction::Ask(peer, Request::Compare { parts }) => asked.push((peer.id, parts.len())),
+                QueryAction::Wait => break,
+                QueryAction::Finish => {
+                    assert_eq!(task.transferred(), 30);
+                    return;
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        for (id, parts) in asked {
+            let differences = [different; crate::summary::PARTS];
+            task.on_compared(id, vec![Difference::Parts(differences.into()); parts]);
+        }
+    }
+    panic!("{} records after 30 s", task.transferred());
+}
+
+#[test]
+fn a_repair_asks_the_next_peer_until_one_has_the_same_records() {
+    let own = sum(&records(30));
+    let round = |n: u32| {
+        let peer = Contact::new(NodeId::from_limbs([u64::from(n), 0, 0, 0]), n);
+        vec![(peer, vec![Prefix::ALL.into()])]
+    };
+    // The first of three peers that has the same records, if any.
+    for (same, expected) in [(1, vec![1]), (2, vec![1, 2]), (4, vec![1, 2, 3])] {
+        let mut task = AntiEntropy::new(Direction::Pull, (1..4).map(round).collect(), false);
+        let mut asked = Vec::new();
+        loop {
+            match task.next(None, true) {
+                QueryAction::Store(StoreOp::Summarize { .. }) => {
+                    task.on_store_reply(StoreReply::Summaries(vec![own]));
+                }
+                QueryAction::Ask(peer, Request::Compare { .. }) => {
+                    // It waits for the answer before it asks another one.
+                    assert!(matches!(task.next(None, true), QueryAction::Wait));
+                    asked.push(peer.address);
+                    if peer.address == same {
+                        task.on_compared(peer.id, vec![Difference::Same]);
+                    } else {
+                        task.on_failure(peer.id);
+                    }
+                }
+                QueryAction::Finish => break,
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(asked, expected);
+        assert_eq!(task.is_useful(), same < 4);
+    }
+}

@@ -1,0 +1,421 @@
+//! Publishes many records, region by region: those that the application gives, and the node's own ones when they are
+//! due.
+//!
+//! A node with a hundred thousand keys cannot look up each of them every day. But keys with a common prefix have the
+//! same holders. So the key space is divided into *regions* with k/2 to k nodes each. One lookup of a random point
+//! finds the 2 k nodes around it, which include the k nearest to nearly every key of the region. Each of them gets its
+//! records in as few STOREs as possible (`placement.rs`).
+//!
+//! ```text
+//!   look up a region ─► assign its records to the nearest nodes ─► OFFERs and STOREs, k nodes for each record ─┐
+//!        ▲                  ▲                       store for each finished record when it is due next ────────┤
+//!        └── next region    └── next page of due records ◄─────────────────────────────────────────────────────┘
+//! ```
+//!
+//! The application gives records of one or more regions. Due records are those of one region, read page by page from
+//! the local store, which is sorted by key: the memory is that of one page, whatever the number of keys. Progress is
+//! written to the store, so that no record is sent twice if the query ends early.
+
+use alloc::vec::Vec;
+
+use super::placement::{PlacedRecord, PlacementPolicy, Progress, RegionPlacement};
+use crate::lookup::{Lookup, Step};
+use crate::message::MAX_RECORDS;
+use crate::task::{Hints, InvalidResponse, NextRepublish, QueryAction, QueryEnd, QueryTask};
+use crate::{
+    Address, Contact, Due, DueRecord, Duration, Event, Key, NodeId, Placement, Prefix, Record, Response,
+    StoreOp, StoreReply, UnixTime, outcome,
+};
+
+/// Signed records of one region that are reported to the application as expiring; further ones are reported next time.
+const MAX_EXPIRING: usize = 64;
+
+/// Records of one region of which holders have newer versions than this node; further ones are found next time.
+const MAX_OUTDATED: usize = 64;
+
+/// Bytes of the records of a page, which is in memory until its holders have answered. Sent once, they take a second
+/// over an uplink of 10 Mbit/s.
+const MAX_PAGE_BYTES: usize = 1 << 20;
+
+/// Pages that are stored at the nodes that one lookup has found: up to 16 MiB, which take 14 seconds over an uplink of
+/// 10 Mbit/s. Then the region is looked up again, because it may have new nodes.
+const MAX_PAGES: usize = 16;
+
+/// Many records on the way to their holders.
+#[derive(Debug)]
+pub(crate) struct Publish<A> {
+    origin: Origin,
+    /// The current region.
+    region: Prefix,
+    state: State,
+    placement: RegionPlacement<A>,
+    /// Indexes of the records that the local store is writing.
+    storing: Vec<usize>,
+}
+
+/// Where the records come from.
+#[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a node has a few of these queries at a time"
+)]
+enum Origin {
+    /// The application gives them. With `pin` they become records of this node.
+    Application { pin: bool },
+    /// The local store has them.
+    Due(Republish),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// The local store pins the records of the application. They are due again soon, until enough nodes have
+    /// accepted them, even if the query ends early.
+    Pinning,
+    LookingUp,
+    /// The local store is asked for a page next.
+    Loading,
+    /// The local store reads the page.
+    Reading,
+    Sending,
+    Done,
+}
+
+/// The progress and the result of republishing a region.
+#[derive(Debug)]
+pub(crate) struct Republish {
+    /// Selects the next page of due records.
+    next_page: Due,
+    started: UnixTime,
+    /// Pages that were read.
+    pages: usize,
+    /// Records that need a lookup of their own.
+    pub(crate) unplaced: Vec<Record>,
+    /// Signed records that expire before they are due again and that only their owner can renew, at most
+    /// [`MAX_EXPIRING`].
+    pub(crate) expiring: Vec<Record>,
+    /// Mutable records of which most holders have a newer version, at most [`MAX_OUTDATED`].
+    pub(crate) outdated: Vec<Key>,
+    /// Whether the local store failed to write due times, so that published records are still due.
+    pub(crate) has_store_failed: bool,
+    /// Records that were published and rescheduled.
+    pub(crate) records: u64,
+    /// The longest delay after a due time.
+    pub(crate) late_by: Duration,
+}
+
+impl Republish {
+    /// Whether a signed record has less than its original lifetime left, because its owner did not renew it. One with a
+    /// longer lifetime than others need not be signed each time.
+    fn is_expiring(&self, record: &Record) -> bool {
+        record.issued().is_some_and(|issued| {
+            let lifetime = Duration::from_secs(record.expiry().secs_since(issued));
+            record.expiry() < self.started + lifetime.min(crate::RENEWED_LIFETIME)
+        })
+    }
+}
+
+impl<A: Address> Publish<A> {
+    /// Publishes records of the application, and first those of a region.
+    pub(crate) fn given(region: Prefix, records: Vec<Record>, pin: bool, policy: PlacementPolicy) -> Self {
+        let state = if pin { State::Pinning } else { State::LookingUp };
+        let mut task = Self::new(Origin::Application { pin }, region, state, policy);
+        records.into_iter().for_each(|record| task.placement.add(record));
+        task
+    }
+
+    /// Republishes the records of a region that `due` selects.
+    pub(crate) fn due(due: Due, now: UnixTime, policy: PlacementPolicy) -> Self {
+        let republish = Republish {
+            next_page: due,
+            started: now,
+            pages: 0,
+            unplaced: Vec::new(),
+            expiring: Vec::new(),
+            outdated: Vec::new(),
+            has_store_failed: false,
+            records: 0,
+            late_by: Duration::ZERO,
+        };
+        Self::new(Origin::Due(republish), due.within, State::LookingUp, policy)
+    }
+
+    const fn new(origin: Origin, region: Prefix, state: State, policy: PlacementPolicy) -> Self {
+        Self {
+            origin,
+            region,
+            state,
+            placement: RegionPlacement::new(policy),
+            storing: Vec::new(),
+        }
+    }
+
+    /// The lookup of the next region begins.
+    pub(crate) const fn begin(&mut self, region: Prefix) {
+        self.region = region;
+    }
+
+    /// Whether it pins or republishes a record with this key.
+    pub(crate) fn republishes(&self, key: Key) -> bool {
+        match &self.origin {
+            Origin::Due(_) => self.region.contains(key),
+            Origin::Application { pin } => {
+                let mut records = self.placement.records.iter();
+                *pin && records.any(|placed| placed.record.key() == key)
+            }
+        }
+    }
+
+    /// The result for a region of due records.
+    pub(crate) const fn republished(&self) -> Option<&Republish> {
+        match &self.origin {
+            Origin::Due(republish) => Some(republish),
+            Origin::Application { .. } => None,
+        }
+    }
+
+    /// Writes some records to the local store, with their next due time.
+    fn store(&mut self, indexes: Vec<usize>, when: NextRepublish) -> QueryAction<A> {
+        let records = &self.placement.records;
+        let entries = indexes.iter().map(|&index| records[index].record.clone().into());
+        let entries = entries.collect();
+        self.storing = indexes;
+        match self.origin {
+            Origin::Application { pin: false } => QueryAction::PutOthers { entries, from: None },
+            Origin::Application { pin: true } | Origin::Due(_) => QueryAction::PutOwn { entries, when },
+        }
+    }
+
+    /// Whether the local store has to write a record once all of its nodes have replied.
+    fn must_write(&self, placed: &PlacedRecord<A>) -> bool {
+        match self.origin {
+            Origin::Application { pin: true } => placed.is_stored(),
+            Origin::Application { pin: false } => placed.is_holder,
+            Origin::Due(_) => true,
+        }
+    }
+
+    /// Writes finished records to the local store: together those that are due at the same time.
+    fn write_settled(&mut self) -> Option<QueryAction<A>> {
+        if !self.storing.is_empty() {
+            return None;
+        }
+        let records = self.placement.records.iter().enumerate();
+        let settled = records.filter(|(_, placed)| placed.is_settled() && self.must_write(placed));
+        let mut settled = settled
+            .map(|(index, placed)| (index, self.next_republish(placed)))
+            .peekable();
+        let when = settled.peek()?.1;
+        let same = settled.filter(|(_, other)| *other == when).take(MAX_RECORDS);
+        let indexes = same.map(|(index, _)| index).collect();
+        Some(self.store(indexes, when))
+    }
+
+    fn next_republish(&self, placed: &PlacedRecord<A>) -> NextRepublish {
+        match (placed.next_republish(self.placement.policy.quorum), &self.origin) {
+            (NextRepublish::Normal, Origin::Due(due)) if due.is_expiring(&placed.record) => {
+                NextRepublish::Expiring
+            }
+            (when, _) => when,
+        }
+    }
+
+    /// Whether all records of the region or page have reached their nodes and the local store.
+    fn is_complete(&self) -> bool {
+        let is_complete = |placed: &PlacedRecord<A>| match placed.progress {
+            Progress::Assigned => placed.is_settled() && !self.must_write(placed),
+            Progress::Unassigned | Progress::Written | Progress::NeedsLookup => true,
+        };
+        self.storing.is_empty() && self.placement.records.iter().all(is_complete)
+    }
+
+    /// All records of the region or page are stored: continues with the next one.
+    fn complete(&mut self) -> Option<QueryAction<A>> {
+        let records = &self.placement.records;
+        match &mut self.origin {
+            Origin::Application { .. } => {
+                let mut records = records.iter();
+                let next = records.find(|placed| placed.progress == Progress::Unassigned);
+                self.state = next.map_or(State::Done, |_| State::LookingUp);
+                next.map(|placed| QueryAction::FindRegion(placed.record.key()))
+            }
+            Origin::Due(due) => {
+                let outdated = records.iter().filter(|placed| placed.is_outdated());
+                due.outdated.extend(outdated.map(|placed| placed.record.key()));
+                due.outdated.truncate(MAX_OUTDATED);
+                self.placement.clear();
+                self.state = match due.pages < MAX_PAGES {
+                    true => State::Loading,
+                    false => State::Done,
+                };
+                None
+            }
+        }
+    }
+
+    /// Assigns a page of due records to their nodes.
+    fn on_page(&mut self, page: Vec<DueRecord>) {
+        let Origin::Due(republish) = &mut self.origin else {
+            return;
+        };
+        self.state = match page.is_empty() {
+            true => State::Done,
+            false => State::Sending,
+        };
+        let mut bytes = 0;
+        for DueRecord { record, due, .. } in page {
+            bytes += record.as_bytes().len();
+            if bytes > MAX_PAGE_BYTES {
+                // The first one always fits. The others are read again for the next page.
+                break;
+            }
+            republish.next_page.after = Some(record.slot());
+            let late_by = Duration::from_secs(republish.started.secs_since(due));
+            republish.late_by = republish.late_by.max(late_by);
+            self.placement.add(record);
+        }
+        self.placement.assign_all();
+        for placed in &self.placement.records {
+            let record = &placed.record;
+            if placed.progress == Progress::NeedsLookup {
+                republish.unplaced.push(record.clone());
+            } else if republish.is_expiring(record)
+                && !record.is_tombstone()
+                && republish.expiring.len() < MAX_EXPIRING
+            {
+                republish.expiring.push(record.clone());
+            }
+        }
+    }
+}
+
+impl<A: Address> QueryTask<A> for Publish<A> {
+    fn next(&mut self, mut lookup: Option<&mut Lookup<A>>, _: bool) -> QueryAction<A> {
+        loop {
+            match self.state {
+                State::Pinning if !self.storing.is_empty() => return QueryAction::Wait,
+                State::Pinning => {
+                    let records = self.placement.records.iter().enumerate();
+                    let unasked = records.filter(|(_, placed)| placed.stored.is_none());
+                    let indexes: Vec<usize> = unasked.map(|(index, _)| index).take(MAX_RECORDS).collect();
+                    if !indexes.is_empty() {
+                        return self.store(indexes, NextRepublish::Retry);
+                    }
+                    self.state = State::LookingUp;
+                }
+                State::LookingUp => {
+                    let Some(lookup) = &mut lookup else {
+                        return QueryAction::Finish;
+                    };
+                    match lookup.next() {
+                        Step::Ask(contact) => return QueryAction::find_node(contact, lookup),
+                        Step::Wait => return QueryAction::Wait,
+                        Step::Done => self.placement.begin(lookup, self.region),
+                    }
+                    self.state = match self.origin {
+                        Origin::Application { .. } => State::Sending,
+                        Origin::Due(_) if self.placement.has_no_nodes() => State::Done,
+                        Origin::Due(_) => State::Loading,
+                    };
+                    self.placement.assign_all();
+                }
+                State::Loading => {
+                    let Origin::Due(due) = &mut self.origin else {
+                        return QueryAction::Finish;
+                    };
+                    self.state = State::Reading;
+                    due.pages += 1;
+                    // Due records of the rest of the region stay due, and follow next.
+                    due.next_page.within = self.placement.known;
+                    return QueryAction::Store(StoreOp::Due(due.next_page));
+                }
+                State::Reading => return QueryAction::Wait,
+                State::Sending => {
+                    if let Some(action) = self.write_settled() {
+                        return action;
+                    }
+                    if let Some((contact, request)) = self.placement.next() {
+                        return QueryAction::Ask(contact, request);
+                    }
+                    if !self.is_complete() {
+                        return QueryAction::Wait;
+                    }
+                    if let Some(action) = self.complete() {
+                        return action;
+                    }
+                }
+                State::Done => return QueryAction::Finish,
+            }
+        }
+    }
+
+    fn on_response(&mut self, from: &Contact<A>, response: Response<A>) -> Result<Hints<A>, InvalidResponse> {
+        match response {
+            Response::Stored { verdicts, .. } => {
+                self.placement.on_verdicts(from.id, &verdicts);
+                Ok(Vec::new().into())
+            }
+            other => Hints::from_nodes(other),
+        }
+    }
+
+    /// The peer gets no further records.
+    fn on_failure(&mut self, id: NodeId) -> bool {
+        self.placement.on_failure(id);
+        false
+    }
+
+    fn on_store_reply(&mut self, reply: StoreReply) {
+        if self.state == State::Reading {
+            return self.on_page(reply.into_due());
+        }
+        let storing = core::mem::take(&mut self.storing);
+        if let Origin::Due(due) = &mut self.origin {
+            if !reply.has_stored() {
+                (due.has_store_failed, self.state) = (true, State::Done);
+                return;
+            }
+            due.records += storing.len() as u64;
+        }
+        for (index, verdict) in storing.into_iter().zip(reply.verdicts()) {
+            let Some(placed) = self.placement.records.get_mut(index) else {
+                continue;
+            };
+            // A pinned record stays pinned, even if the store failed to write its next due time.
+            if !placed.is_stored() {
+                placed.stored = Some(verdict);
+            }
+            if placed.progress == Progress::Assigned {
+                placed.progress = Progress::Written;
+            }
+        }
+    }
+
+    fn is_mostly_answered(&self) -> bool {
+        self.placement.is_mostly_answered()
+    }
+
+    /// The result for each record of the application; `None` if no node has any.
+    fn event(&self, _: Option<&Lookup<A>>, end: &QueryEnd) -> Option<Event<A>> {
+        let Origin::Application { pin } = self.origin else {
+            return None;
+        };
+        let records = &self.placement.records;
+        let is_local = |placed: &PlacedRecord<A>| placed.is_holder && placed.is_stored();
+        let placement = |placed: &PlacedRecord<A>| Placement {
+            stored: placed
+                .replicas
+                .outcome(is_local(placed), placed.stored.filter(|_| pin)),
+            alone: matches!(placed.progress, Progress::Unassigned | Progress::NeedsLookup),
+        };
+        let placements = records.iter().map(placement).collect();
+        let has_result = records.is_empty()
+            || records.iter().any(|placed| {
+                is_local(placed) || placed.replicas.has_verdicts() || placed.progress == Progress::NeedsLookup
+            });
+        let outcome = has_result.then_some(outcome::StoredMany { placements });
+        Some(Event::StoredMany(end.with(outcome)))
+    }
+}
+
+#[cfg(test)]
+mod tests;
