@@ -243,10 +243,11 @@ impl Reservations {
         let renew_at = now + self.rng.with_jitter(lifetime / 2);
         let expires_at = now + lifetime;
         match find(&mut self.relays, id) {
-            // The answer came after its timeout, so the relay holds an unused reservation.
-            Some(relay) if relay.is_idle() => self.requests.push(Request::Release { relay: id }),
-            Some(relay) => (relay.state, relay.busy) = (State::Held { renew_at, expires_at }, 0),
-            None => {}
+            Some(relay) if !relay.is_idle() => {
+                (relay.state, relay.busy) = (State::Held { renew_at, expires_at }, 0);
+            }
+            // The request has timed out or the relay was removed, so the relay holds an unused reservation.
+            _ => self.requests.push(Request::Release { relay: id }),
         }
     }
 

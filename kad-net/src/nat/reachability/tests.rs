@@ -189,7 +189,7 @@ fn probes_from_contacted_hosts_prove_nothing() {
         (node.machine.role(), node.machine.reachable().count()),
         (Role::Client, 0)
     );
-    assert!(node.checks > 3);
+    assert!(node.checks > 3 && !node.machine.is_decided());
 }
 
 #[test]
