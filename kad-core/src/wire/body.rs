@@ -207,14 +207,16 @@ impl BodyWriter {
         &mut self,
         name: &'static str,
         max: usize,
-        elements: &[T],
-        mut write: impl FnMut(&mut Self, &T) -> Result<(), EncodeError>,
+        elements: impl IntoIterator<Item = T, IntoIter: Clone>,
+        mut write: impl FnMut(&mut Self, T) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeError> {
-        if elements.len() > max {
+        let mut elements = elements.into_iter();
+        let count = elements.clone().count();
+        if count > max {
             return Err(EncodeError::TooManyElements(name));
         }
-        self.count(elements.len())?;
-        elements.iter().try_for_each(|element| write(self, element))
+        self.count(count)?;
+        elements.try_for_each(|element| write(self, element))
     }
 
     /// Ends the frame without extensions.

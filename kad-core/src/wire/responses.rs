@@ -1,7 +1,5 @@
 //! Bodies of DHT responses, and checks that they match the request.
 
-use alloc::vec::Vec;
-
 use super::body::{BodyReader, BodyWriter};
 use super::records::{Context, RecordWriter, SMALLEST_RECORD};
 use super::{DecodeError, EncodeAddress, EncodeError, Scope, address, contacts, kind, summaries};
@@ -111,8 +109,8 @@ pub(super) fn write<A: EncodeAddress>(
         Response::Nodes { closer, .. } => contacts::write(body, closer),
         Response::Values { found, next, closer } => {
             let is_expired = |found: &Found| matches!(found, Found::Record(record) if !is_live(record));
-            let found: Vec<_> = found.iter().filter(|found| !is_expired(found)).collect();
-            body.list("records", MAX_RECORDS, &found, |body, found| match found {
+            let found = found.iter().filter(|found| !is_expired(found));
+            body.list("records", MAX_RECORDS, found, |body, found| match found {
                 Found::Record(record) => {
                     body.value(&FOUND_RECORD)?;
                     writer.write(body, record)
@@ -128,8 +126,8 @@ pub(super) fn write<A: EncodeAddress>(
         }
         Response::Compared { differences } => summaries::write_differences(body, differences),
         Response::Fetched { records } => {
-            let records: Vec<_> = records.iter().filter(|record| is_live(record)).collect();
-            body.list("records", MAX_RECORDS, &records, |body, record| {
+            let records = records.iter().filter(|record| is_live(record));
+            body.list("records", MAX_RECORDS, records, |body, record| {
                 writer.write(body, record)
             })
         }

@@ -377,8 +377,9 @@ impl Flow {
 
     fn on_ack(&self, now: Instant, bytes: u64, delay: Duration, min_rtt: Duration) {
         // `now` is when the packet was received, which can be much earlier on a busy machine.
-        *self.last_ack.lock() = Instant::now();
-        *self.uplink.last_ack.lock() = Instant::now();
+        let processed_at = Instant::now();
+        *self.last_ack.lock() = processed_at;
+        *self.uplink.last_ack.lock() = processed_at;
         let mut window = self.uplink.window.lock();
         let released = self.in_flight.load(Relaxed).min(bytes);
         self.in_flight.fetch_sub(released, Relaxed);

@@ -105,7 +105,8 @@ mod tests {
         };
         let started_at = Instant::now();
         let outcomes =
-            join_all((0..64).map(|_| link.get(|state, _| (*state == 0).then_some(()), attempt))).await;
+            join_all((0..64).map(|_| link.get(|connection, _| (*connection == 0).then_some(()), attempt)))
+                .await;
         assert!(outcomes.iter().all(|outcome| *outcome == Ok((1, 1))));
         assert_eq!(started_at.elapsed(), LONG);
     }
