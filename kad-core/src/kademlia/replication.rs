@@ -93,8 +93,7 @@ impl<A: Address> Kademlia<A> {
     fn republish(&mut self, record: Record) {
         let (key, now, capacity) = (record.key(), self.now.unix, self.republish_capacity());
         let tasks = || self.queries.values().map(|query| &query.task);
-        let is_under_way = tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key)));
-        if capacity == 0 || is_under_way {
+        if capacity == 0 || tasks().any(|task| matches!(task, Task::Store(task) if task.republishes(key))) {
             return;
         }
         if capacity == 1 || tasks().any(|task| matches!(task, Task::Publish(task) if task.republishes(key))) {
