@@ -1,4 +1,4 @@
-//! The life of one state machine, decided by the fuzzer: commands, requests, answers to anything, jumps of both clocks.
+//! One state machine under inputs that the fuzzer chooses: commands, requests, answers to anything, jumps of both clocks.
 //! Panics if the machine breaks its contract: an answer for each request, a timer while something waits, a bound for
 //! every list.
 #![no_main]
